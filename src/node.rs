@@ -8,7 +8,7 @@ use crate::ownership::Claim;
 use crate::system::NodeSystem;
 use anyhow::{Context, Result, anyhow};
 use eddyline_actors::{CompactionConfig, OpenSink, OpenSource, SourceOpening, Worker, WorkerConfig};
-use eddyline_connect::{SinkOpening, Vault};
+use eddyline_connect::{Redactor, SinkOpening, Vault};
 use eddyline_env::{clock, spawn};
 use eddyline_objects::Objects;
 use eddyline_protocol::control::JobFigures;
@@ -94,7 +94,10 @@ pub(crate) fn open_source(vault: &Arc<Vault>, meta: &Meta) -> OpenSource {
     let (vault, meta) = (vault.clone(), meta.clone());
     Arc::new(move |opening: SourceOpening| {
         let spec = vault.reveal(&opening.spec, &meta.catalog().secrets);
-        Box::pin(async move { eddyline_connect::open(&spec?, opening.index, opening.count, opening.offsets).await })
+        Box::pin(async move {
+            let spec = spec?;
+            Redactor::new(&opening.spec, &spec).reader(eddyline_connect::open(&spec, opening.index, opening.count, opening.offsets).await)
+        })
     })
 }
 
@@ -103,7 +106,10 @@ pub(crate) fn open_sink(vault: &Arc<Vault>, meta: &Meta) -> OpenSink {
     let (vault, meta) = (vault.clone(), meta.clone());
     Arc::new(move |opening: SinkOpening| {
         let spec = vault.reveal(&opening.spec, &meta.catalog().secrets);
-        Box::pin(async move { eddyline_connect::open_sink(SinkOpening { spec: spec?, ..opening }).await })
+        Box::pin(async move {
+            let spec = spec?;
+            Redactor::new(&opening.spec, &spec).writer(eddyline_connect::open_sink(SinkOpening { spec, ..opening }).await)
+        })
     })
 }
 

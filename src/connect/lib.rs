@@ -18,6 +18,7 @@ mod options;
 mod pace;
 mod pending;
 pub mod preload;
+mod redact;
 mod registry;
 mod secrets;
 mod shared;
@@ -26,6 +27,7 @@ mod webhook;
 
 pub use common::fixed_option;
 pub use messages::{Undecoded, decode_again};
+pub use redact::Redactor;
 pub use registry::registered_columns;
 pub use secrets::Vault;
 pub use sink::{Changes, SinkOpening, SinkWriter, open_sink, reach_sink, validate_sink};

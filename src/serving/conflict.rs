@@ -2,7 +2,7 @@
 
 use crate::cancel::Cancel;
 use crate::changes::keys_of;
-use crate::dml::{DmlKind, DmlRows, from_rows};
+use crate::dml::{DmlKind, DmlRows, duplicate_key, from_rows};
 use crate::pin::ReadPoint;
 use crate::reader::RelationReader;
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, BooleanArray, RecordBatch, RecordBatchOptions, UInt32Array};
@@ -30,7 +30,7 @@ pub fn keys(point: &ReadPoint, table: ObjectId, rows: &RecordBatch) -> Result<Bi
     keys_of(&point.relation(table)?.1, rows)
 }
 
-/// What the statement writes and returns.
+/// What the statement writes and returns, and the keys that it moves rows to.
 pub async fn resolve(
     point: &ReadPoint,
     table: ObjectId,
@@ -38,7 +38,7 @@ pub async fn resolve(
     on: OnConflict<'_>,
     returning: Option<(&[Expr], &SchemaRef)>,
     cancel: &Cancel,
-) -> Result<DmlRows> {
+) -> Result<(DmlRows, BinaryArray)> {
     let (relation, desc) = point.relation(table)?;
     let keys = keys_of(&desc, &rows)?;
     let mut seen = HashSet::with_capacity(keys.len());
@@ -54,7 +54,7 @@ pub async fn resolve(
     let is_taken: HashSet<usize> = taken.iter().copied().collect();
     let free: BooleanArray = (0..rows.num_rows()).map(|i| Some(!is_taken.contains(&i))).collect();
     let mut done = from_rows(&relation, DmlKind::Insert, filter_record_batch(&rows, &free)?, returning, cancel)?;
-    let Some(update) = on.update.filter(|_| !taken.is_empty()) else { return Ok(done) };
+    let Some(update) = on.update.filter(|_| !taken.is_empty()) else { return Ok((done, BinaryArray::new_null(0))) };
 
     let excluded = take_record_batch(&rows, &UInt32Array::from_iter_values(taken.iter().map(|i| *i as u32)))?;
     let mut columns: Vec<ArrayRef> = stored.columns().iter().chain(excluded.columns()).cloned().collect();
@@ -68,14 +68,44 @@ pub async fn resolve(
     let new = update.iter().map(|e| CompiledExpr::compile(&e.bytes, both.schema_ref())?.evaluate_strict(&both));
     let mut halves = both.columns()[..all.len()].to_vec();
     halves.extend(new.collect::<Result<Vec<_>>>()?);
-    let updated = from_rows(&relation, DmlKind::Update, positional(halves, both.num_rows())?, returning, cancel)?;
+    let (old, new) = halves.split_at(all.len());
+    let (old, new) = (positional(old.to_vec(), both.num_rows())?, positional(new.to_vec(), both.num_rows())?);
+    let halves = crate::lengths::fit(&relation, DmlKind::Update, positional(halves, both.num_rows())?)?;
+    let updated = from_rows(&relation, DmlKind::Update, halves, returning, cancel)?;
+    let new_keys = check_moved_keys(point, table, &keys, &old, &new).await?;
     done.affected += updated.affected;
     done.changes.changes.extend(updated.changes.changes);
     done.returning = match (done.returning, updated.returning) {
         (Some(a), Some(b)) => Some(concat_batches(&a.schema(), [&a, &b])?),
         (a, b) => a.or(b),
     };
-    Ok(done)
+    Ok((done, new_keys))
+}
+
+/// Refuses to move a row to a key that is stored or `proposed` for insertion, unless an earlier row has left it. Returns the new keys.
+async fn check_moved_keys(
+    point: &ReadPoint,
+    table: ObjectId,
+    proposed: &BinaryArray,
+    old: &RecordBatch,
+    new: &RecordBatch,
+) -> Result<BinaryArray> {
+    let (relation, desc) = point.relation(table)?;
+    let (from, to) = (keys_of(&desc, old)?, keys_of(&desc, new)?);
+    let moved: Vec<usize> = (0..from.len()).filter(|row| from.value(*row) != to.value(*row)).collect();
+    let targets = BinaryArray::from_iter_values(moved.iter().map(|row| to.value(*row)));
+    if moved.is_empty() {
+        return Ok(targets);
+    }
+    let stored = RelationReader::new(point, table)?.get(&targets, &[]).await?.0;
+    let mut taken: HashSet<&[u8]> = proposed.iter().flatten().chain(stored.iter().map(|at| targets.value(*at))).collect();
+    for row in moved {
+        if !taken.insert(to.value(row)) {
+            return Err(duplicate_key(&relation, &new.project(&relation.key)?, row));
+        }
+        taken.remove(from.value(row));
+    }
+    Ok(targets)
 }
 
 fn positional(columns: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {

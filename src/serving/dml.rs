@@ -368,7 +368,7 @@ fn check_keys_differ(relation: &Relation, new: &RecordBatch) -> Result<()> {
 }
 
 /// 23505; `values` are key columns.
-fn duplicate_key(relation: &Relation, values: &RecordBatch, row: usize) -> Error {
+pub(crate) fn duplicate_key(relation: &Relation, values: &RecordBatch, row: usize) -> Error {
     let names: Vec<&str> = relation.key.iter().map(|c| relation.columns[*c].name.as_str()).collect();
     Error::user(SqlState::UNIQUE_VIOLATION, format!("duplicate key value violates unique constraint \"{}_pkey\"", relation.name))
         .with_detail(format!("Key ({})=({}) already exists.", names.join(", "), row_text(values, row)))

@@ -3,7 +3,7 @@
 use arrow::array::{ArrayRef, Int64Array, RecordBatch};
 use arrow::datatypes::{Field, Schema};
 use async_trait::async_trait;
-use eddyline_types::{ObjectId, Result};
+use eddyline_types::{Error, ObjectId, Result, SqlState};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,6 +28,7 @@ pub struct SessionNumbers {
 struct Given {
     last: BTreeMap<ObjectId, i64>,
     newest: Option<i64>,
+    is_read_only: bool,
 }
 
 impl SessionNumbers {
@@ -36,8 +37,25 @@ impl SessionNumbers {
         SessionNumbers { source, given: Mutex::default() }
     }
 
+    /// In a read-only transaction `nextval` and `setval` are refused.
+    pub fn set_read_only(&self, is_read_only: bool) {
+        self.given.lock().is_read_only = is_read_only;
+    }
+
+    fn check_writable(&self, function: &str) -> Result<()> {
+        if self.given.lock().is_read_only {
+            return Err(Error::user(SqlState::READ_ONLY_TRANSACTION, format!("cannot execute {function}() in a read-only transaction")));
+        }
+        Ok(())
+    }
+
     /// The next `count` numbers of a sequence.
     pub async fn next(&self, sequence: ObjectId, count: usize) -> Result<Vec<i64>> {
+        self.check_writable("nextval")?;
+        self.take(sequence, count).await
+    }
+
+    async fn take(&self, sequence: ObjectId, count: usize) -> Result<Vec<i64>> {
         if count == 0 {
             return Ok(Vec::new());
         }
@@ -48,6 +66,7 @@ impl SessionNumbers {
 
     /// `setval`.
     pub async fn set(&self, sequence: ObjectId, value: i64, is_called: bool) -> Result<()> {
+        self.check_writable("setval")?;
         self.source.set(sequence, value, is_called).await?;
         if is_called {
             self.note(sequence, Some(value));
@@ -79,7 +98,7 @@ impl SessionNumbers {
         }
         let mut columns = rows.columns().to_vec();
         for (column, sequence) in numbered {
-            let numbers: ArrayRef = Arc::new(Int64Array::from(self.next(*sequence, rows.num_rows()).await?));
+            let numbers: ArrayRef = Arc::new(Int64Array::from(self.take(*sequence, rows.num_rows()).await?));
             columns[*column] = eddyline_expr::assignment::assign(&numbers, columns[*column].data_type())?;
         }
         let fields: Vec<Field> =

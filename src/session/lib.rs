@@ -6,6 +6,7 @@
 //! This crate speaks no protocol: parameters come in as Arrow arrays of one row, results go out as Arrow batches. Layer 5, see
 //! docs/decisions/0004-session-crate.md.
 
+mod access_mode;
 mod audit;
 pub mod budget;
 mod contained;

@@ -359,7 +359,7 @@ impl Session {
     /// The statements of one text that follow are one transaction, unless they say BEGIN and COMMIT themselves.
     pub fn begin_text(&mut self) {
         if !self.transaction.is_open() {
-            self.transaction.begin_implicit();
+            self.transaction.begin_implicit(self.is_read_only());
             self.variables.begin();
         }
     }

@@ -36,7 +36,7 @@ pub(crate) fn user_of<'a>(catalog: &'a Catalog, text: &str) -> Option<&'a str> {
 /// The only time that it is shown.
 pub(crate) async fn create(session: &mut Session, new: &CreateToken, cancel: &Cancel) -> Result<Outcome> {
     const TAG: &str = "CREATE TOKEN";
-    session.transaction.check_writable(TAG)?;
+    session.check_writable(TAG)?;
     let text = format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(random::<32>()?));
     let created_ms = clock::unix_millis();
     let expires_ms = new.expires_ms.unwrap_or(Some(created_ms + LIFETIME_MS));

@@ -23,11 +23,14 @@ pub struct Transaction {
     /// Nobody said BEGIN: it is for the statements of one text.
     implicit: bool,
     failed: AtomicBool,
-    read_only: bool,
+    /// `None` outside a block: the session's default applies.
+    read_only: Option<bool>,
+    has_queried: bool,
     changes: Changes,
     /// With how many savepoints there were when each was taken.
     locks: Mutex<Vec<(usize, Held)>>,
-    savepoints: Vec<(String, Changes)>,
+    /// Each with the changes and the access mode at its time.
+    savepoints: Vec<(String, Changes, Option<bool>)>,
     /// Memory of the changes.
     held: Vec<Charge>,
 }
@@ -56,14 +59,14 @@ impl Transaction {
     pub fn begin(&mut self, read_only: bool) -> bool {
         let fresh = !self.open || self.implicit;
         (self.open, self.implicit) = (true, false);
-        self.read_only |= read_only;
+        self.read_only.get_or_insert(read_only);
         fresh
     }
 
     /// Begins a block for the statements of one text.
-    pub fn begin_implicit(&mut self) {
+    pub fn begin_implicit(&mut self, read_only: bool) {
         if !self.open {
-            (self.open, self.implicit) = (true, true);
+            (self.open, self.implicit, self.read_only) = (true, true, Some(read_only));
         }
     }
 
@@ -109,12 +112,24 @@ impl Transaction {
         Ok(())
     }
 
-    /// Refuses changes in a read-only block.
-    pub fn check_writable(&self, command: &str) -> Result<()> {
-        if self.read_only {
-            return Err(Error::user(SqlState::READ_ONLY_TRANSACTION, format!("cannot execute {command} in a read-only transaction")));
-        }
-        Ok(())
+    /// The access mode; `None` outside a block.
+    pub fn read_only(&self) -> Option<bool> {
+        self.read_only
+    }
+
+    /// Sets the access mode until the block ends.
+    pub fn set_read_only(&mut self, read_only: bool) {
+        self.read_only = Some(read_only);
+    }
+
+    /// Records that the block has run a query.
+    pub fn note_query(&mut self) {
+        self.has_queried = self.open;
+    }
+
+    /// Whether a read-only block may still become read-write.
+    pub fn is_unused(&self) -> bool {
+        !self.has_queried && self.savepoints.is_empty()
     }
 
     /// What the block has changed so far.
@@ -157,22 +172,23 @@ impl Transaction {
     /// A table is gone, and with it what was to be changed in it.
     pub fn forget(&mut self, table: ObjectId) {
         self.changes.forget(table);
-        self.savepoints.iter_mut().for_each(|(_, changes)| changes.forget(table));
+        self.savepoints.iter_mut().for_each(|(_, changes, _)| changes.forget(table));
     }
 
     /// SAVEPOINT. Names may repeat: the newest counts.
     pub fn savepoint(&mut self, name: &str) {
-        self.savepoints.push((name.to_owned(), self.changes.clone()));
+        self.savepoints.push((name.to_owned(), self.changes.clone(), self.read_only));
     }
 
     fn find(&self, name: &str) -> Result<usize> {
-        let found = self.savepoints.iter().rposition(|(n, _)| n == name);
+        let found = self.savepoints.iter().rposition(|(n, ..)| n == name);
         found.ok_or_else(|| Error::user(SqlState("3B001"), format!("savepoint \"{name}\" does not exist")))
     }
 
     /// ROLLBACK TO SAVEPOINT: the savepoint stays, an error since then is forgiven, and locks since then are given back.
     pub fn rollback_to(&mut self, name: &str) -> Result<()> {
         let at = self.find(name)?;
+        self.read_only = self.savepoints[at].2;
         self.savepoints.truncate(at + 1);
         self.changes = self.savepoints[at].1.clone();
         self.locks.get_mut().retain(|(savepoints, _)| *savepoints <= at);
@@ -183,6 +199,7 @@ impl Transaction {
     /// RELEASE SAVEPOINT.
     pub fn release(&mut self, name: &str) -> Result<()> {
         let at = self.find(name)?;
+        self.read_only = self.savepoints[at].2;
         self.savepoints.truncate(at);
         self.locks.get_mut().iter_mut().for_each(|(savepoints, _)| *savepoints = at.min(*savepoints));
         Ok(())
@@ -206,7 +223,7 @@ mod tests {
         block.fail();
         assert_eq!(block.status(), TransactionStatus::Idle, "a statement outside a block fails alone");
         assert!(block.begin(true) && !block.begin(false));
-        assert_eq!(block.check_writable("INSERT").expect_err("read only").sqlstate(), SqlState::READ_ONLY_TRANSACTION);
+        assert_eq!(block.read_only(), Some(true));
         block.savepoint("a");
         block.savepoint("b");
         block.fail();
@@ -216,13 +233,13 @@ mod tests {
         block.fail();
         assert!(block.end().failed);
         assert_eq!(block.status(), TransactionStatus::Idle);
-        assert!(block.check_writable("INSERT").is_ok());
+        assert_eq!(block.read_only(), None);
     }
 
     #[test]
     fn a_text_with_several_statements_is_a_block_that_nobody_sees() {
         let mut block = Transaction::default();
-        block.begin_implicit();
+        block.begin_implicit(false);
         assert_eq!((block.status(), block.is_open()), (TransactionStatus::Idle, true));
         assert!(block.begin(false), "BEGIN makes it an ordinary one");
         assert_eq!(block.status(), TransactionStatus::Open);

@@ -161,7 +161,7 @@ pub enum Bound {
     /// VACUUM FULL: returns when deleted and superseded rows take no room any more.
     Compact,
     /// BEGIN, START TRANSACTION.
-    Begin { read_only: bool },
+    Begin { read_only: Option<bool> },
     /// SAVEPOINT, RELEASE SAVEPOINT, ROLLBACK TO SAVEPOINT.
     Savepoint { kind: SavepointKind, name: String },
     /// COMMIT, END.
@@ -312,8 +312,10 @@ pub struct CreateRelation {
 pub struct AlterTable {
     /// What becomes of it in the catalog, and in what it runs.
     pub change: CatalogChange,
-    /// Columns that must have no NULL, each with a query that gives a row if it has.
-    pub nulls: Vec<(String, String)>,
+    /// Queries that must succeed before the first step, each with the error to raise if it returns a row.
+    pub checks: Vec<(String, Option<eddyline_types::Error>)>,
+    /// If there are any, these statements run instead of `change`: they drop dependent objects and repeat the ALTER TABLE.
+    pub instead: Vec<String>,
     /// Statements that follow, for rows that are there.
     pub then: Vec<String>,
     /// Takes it back if one of them fails.

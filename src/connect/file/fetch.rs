@@ -17,7 +17,7 @@ pub(crate) async fn patiently<T, F: Future<Output = Result<T>>>(what: &str, mut 
     loop {
         match request().await {
             Err(e) if e.kind() == ErrorKind::Unavailable => {
-                tracing::warn!(error = %e, "{what}: the object store is away, trying again");
+                tracing::warn!(error = crate::redact::for_log(&e), "{what}: the object store is away, trying again");
                 clock::sleep(pause).await;
                 pause = (pause * 2).min(LONGEST_PAUSE);
             }

@@ -37,7 +37,7 @@ const LOG_EVERY: Duration = Duration::from_secs(10);
 
 impl ClientContext for Reasons {
     fn log(&self, level: RDKafkaLogLevel, facility: &str, message: &str) {
-        tracing::debug!(?level, facility, "kafka: {message}");
+        tracing::debug!(?level, facility, "kafka: {}", crate::redact::for_log(&message));
     }
 
     fn stats(&self, statistics: Statistics) {
@@ -51,7 +51,7 @@ impl ClientContext for Reasons {
         last.count += 1;
         if last.logged.is_none_or(|at| at.elapsed() > LOG_EVERY) {
             last.logged = Some(clock::now());
-            tracing::warn!(%error, "kafka: {reason}");
+            tracing::warn!(%error, "kafka: {}", crate::redact::for_log(&reason));
         }
         // That all brokers are down follows from what was said of the last one.
         if last.reason.is_none() || !reason.contains("brokers are down") {

@@ -142,7 +142,7 @@ impl KafkaReader {
         let found = match found {
             Ok(found) => found,
             Err(e) => {
-                tracing::warn!(topic = self.spec.topic, error = %e, "kafka: trying again");
+                tracing::warn!(topic = self.spec.topic, error = crate::redact::for_log(&e), "kafka: trying again");
                 self.look_at = clock::now() + RETRY_AFTER;
                 return Ok(());
             }
@@ -210,7 +210,7 @@ impl KafkaReader {
                 self.take(&message, OwnedMessage::clone);
             }
             Err(error) => {
-                tracing::warn!(topic = self.spec.topic, %error, "kafka: a schema is asked for again");
+                tracing::warn!(topic = self.spec.topic, error = crate::redact::for_log(&error), "kafka: a schema is asked for again");
                 self.held = Some((message, id));
             }
         }
@@ -364,7 +364,7 @@ impl SourceReader for KafkaReader {
                     // The client connects again by itself, and has kept its place.
                     Err(error) if is_passing(&error) => {}
                     Err(error) => {
-                        tracing::warn!(topic = self.spec.topic, %error, "kafka: reading starts over");
+                        tracing::warn!(topic = self.spec.topic, error = crate::redact::for_log(&error), "kafka: reading starts over");
                         // What was taken counts, wherever reading goes on.
                         self.note_progress();
                         self.start_over()?;

@@ -10,7 +10,7 @@ use eddyline_types::{Error, Result, SqlState};
 use futures::StreamExt;
 
 pub(crate) async fn run(session: &mut Session, alter: &AlterTable, cancel: &Cancel) -> Result<Outcome> {
-    session.transaction.check_writable("ALTER TABLE")?;
+    session.check_writable("ALTER TABLE")?;
     let CatalogChange::AlterTable { relation, .. } = &alter.change else { return Err(Error::internal("no table is altered")) };
     if session.transaction.changes().of(relation.id).is_some() {
         let message = format!("cannot ALTER TABLE \"{}\" because this transaction has changed its rows", relation.name);
@@ -18,20 +18,23 @@ pub(crate) async fn run(session: &mut Session, alter: &AlterTable, cancel: &Canc
     }
     // What it does to rows is not the block's: that could not take back the column.
     let block = std::mem::take(&mut session.transaction);
-    let done = carry_out(session, alter, &relation.name, cancel).await;
+    session.transaction.set_read_only(false);
+    let done = carry_out(session, alter, cancel).await;
     session.transaction = block;
     done.map(|()| Outcome::done(Tag::Plain("ALTER TABLE".into())))
 }
 
-async fn carry_out(session: &mut Session, alter: &AlterTable, table: &str, cancel: &Cancel) -> Result<()> {
-    for (column, query) in &alter.nulls {
+async fn carry_out(session: &mut Session, alter: &AlterTable, cancel: &Cancel) -> Result<()> {
+    for (query, violation) in &alter.checks {
         let mut found = step(session, query, cancel).await?;
         while let Some(batch) = found.rows.next().await {
-            if batch?.num_rows() > 0 {
-                let message = format!("column \"{column}\" of relation \"{table}\" contains null values");
-                return Err(Error::user(SqlState::NOT_NULL_VIOLATION, message));
+            if let (1.., Some(violation)) = (batch?.num_rows(), violation) {
+                return Err(violation.clone());
             }
         }
+    }
+    if !alter.instead.is_empty() {
+        return super::in_steps(session, &alter.instead, None, "ALTER TABLE", cancel).await.map(drop);
     }
     cancel.race(session.frontend.coordinator().change_catalog(alter.change.clone())).await?;
     for text in &alter.then {

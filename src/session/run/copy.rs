@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 /// COPY table FROM STDIN: asks the protocol for the rows.
 pub(crate) fn start_in(session: &mut Session, copy: &CopyIn) -> Result<Outcome> {
-    session.transaction.check_writable("COPY FROM")?;
+    session.check_table_writable(copy.relation, "COPY FROM")?;
     Ok(Outcome { copy_in: Some(Box::new(copy.clone())), ..Outcome::done(Tag::Affected("COPY", 0)) })
 }
 
@@ -29,7 +29,7 @@ pub(crate) async fn out(session: &mut Session, select: &SelectQuery, options: &C
 
 /// A long INSERT of constants.
 pub(crate) async fn insert_rows(session: &mut Session, into: &CopyIn, rows: &RecordBatch, cancel: &Cancel) -> Result<Outcome> {
-    session.transaction.check_writable("INSERT")?;
+    session.check_table_writable(into.relation, "INSERT")?;
     let (count, epoch) = copy_in(session, into, rows.clone(), cancel).await?;
     Ok(Outcome::done(Tag::Affected("INSERT", count)).at(Some(epoch).filter(|e| *e != Epoch::default())))
 }
@@ -37,7 +37,7 @@ pub(crate) async fn insert_rows(session: &mut Session, into: &CopyIn, rows: &Rec
 /// The rows of a COPY: `rows` has one column for each of `copy.columns`.
 pub(crate) async fn copy_in(session: &mut Session, copy: &CopyIn, rows: RecordBatch, cancel: &Cancel) -> Result<(u64, Epoch)> {
     session.transaction.check_alive()?;
-    session.transaction.check_writable("COPY FROM")?;
+    session.check_table_writable(copy.relation, "COPY FROM")?;
     let catalog = session.frontend.catalog();
     let relation = catalog
         .relations
@@ -81,7 +81,7 @@ pub(crate) async fn replay(
     into: &str,
     cancel: &Cancel,
 ) -> Result<Outcome> {
-    session.transaction.check_writable("REPLAY ERRORS")?;
+    session.check_writable("REPLAY ERRORS")?;
     let spec = session.frontend.with_secrets(spec)?;
     let mut found = query::select(session, errors, &[], cancel).await?;
     let mut messages = Vec::new();

@@ -4,6 +4,7 @@ use crate::coordinator::Coordinator;
 use crate::outcome::{Notice, Outcome, Tag};
 use crate::run::{dml, jobs, once};
 use crate::session::Session;
+use eddyline_connect::Redactor;
 use eddyline_env::{clock, spawn};
 use eddyline_protocol::catalog::{CatalogChange, Secret};
 use eddyline_protocol::plan::Head;
@@ -33,7 +34,7 @@ pub(crate) fn noun(kind: RelationKind) -> &'static str {
 pub(crate) async fn create(session: &mut Session, create: &CreateRelation, cancel: &Cancel) -> Result<Outcome> {
     let is_in_background = create.relation.kind == RelationKind::MaterializedView && session.variables.is_on("background_ddl");
     if is_in_background && !create.exists {
-        session.transaction.check_writable("CREATE MATERIALIZED VIEW")?;
+        session.check_writable("CREATE MATERIALIZED VIEW")?;
         return jobs::in_background(session, create, cancel).await;
     }
     create_and_wait(session, create, cancel).await
@@ -43,7 +44,7 @@ pub(crate) async fn create(session: &mut Session, create: &CreateRelation, cance
 pub(crate) async fn create_and_wait(session: &mut Session, create: &CreateRelation, cancel: &Cancel) -> Result<Outcome> {
     let relation = &Relation { created_ms: clock::unix_millis(), ..create.relation.clone() };
     let tag = format!("CREATE {}", noun(relation.kind));
-    session.transaction.check_writable(&tag)?;
+    session.check_writable(&tag)?;
     let mut notices: Vec<Notice> = create.notices.iter().map(Notice::notice).collect();
     let skipped = || Notice { sqlstate: "42P07", ..Notice::notice(format!("relation \"{}\" already exists, skipping", relation.name)) };
     if create.exists {
@@ -135,7 +136,7 @@ impl Drop for Unwanted {
 /// DROP of relations.
 pub(crate) async fn drop_relations(session: &mut Session, drop: &DropRelations, cancel: &Cancel) -> Result<Outcome> {
     let tag = format!("DROP {}", noun(drop.kind));
-    session.transaction.check_writable(&tag)?;
+    session.check_writable(&tag)?;
     if !drop.relations.is_empty() {
         let coordinator = session.frontend.coordinator().clone();
         cancel.race(coordinator.drop_relations(drop.relations.clone(), drop.cascade)).await?;
@@ -147,22 +148,24 @@ pub(crate) async fn drop_relations(session: &mut Session, drop: &DropRelations, 
 
 /// Whether a connector can be used so: its options are good, and what it connects to is there.
 async fn check_connector(session: &Session, kind: RelationKind, spec: &ConnectorSpec, cancel: &Cancel) -> Result<()> {
-    let spec = session.frontend.with_secrets(spec)?;
-    if kind == RelationKind::Sink {
-        eddyline_connect::validate_sink(&spec)?;
-        cancel.race(eddyline_connect::reach_sink(&spec)).await
-    } else {
-        eddyline_connect::validate(&spec)?;
+    let revealed = session.frontend.with_secrets(spec)?;
+    let check = async {
+        if kind == RelationKind::Sink {
+            eddyline_connect::validate_sink(&revealed)?;
+            return eddyline_connect::reach_sink(&revealed).await;
+        }
+        eddyline_connect::validate(&revealed)?;
         let is_superuser = session.frontend.catalog().is_superuser(session.user());
-        session.frontend.limits().access.check(&spec, is_superuser)?;
-        cancel.race(eddyline_connect::reach(&spec)).await
-    }
+        session.frontend.limits().access.check(&revealed, is_superuser)?;
+        eddyline_connect::reach(&revealed).await
+    };
+    Redactor::new(spec, &revealed).result(cancel.race(check).await)
 }
 
 /// A CREATE statement with the columns that the schema registry knows.
 pub(crate) async fn with_columns(session: &Session, spec: &ConnectorSpec, before: &str, after: &str, cancel: &Cancel) -> Result<String> {
-    let spec = session.frontend.with_secrets(spec)?;
-    let columns = cancel.race(eddyline_connect::registered_columns(&spec)).await?;
+    let revealed = session.frontend.with_secrets(spec)?;
+    let columns = Redactor::new(spec, &revealed).result(cancel.race(eddyline_connect::registered_columns(&revealed)).await)?;
     let columns: Vec<String> = columns.iter().map(|(name, data_type)| format!("\"{}\" {data_type}", name.replace('"', "\"\""))).collect();
     Ok(format!("{before}{}{after}", columns.join(", ")))
 }
@@ -175,7 +178,7 @@ pub(crate) async fn change_catalog(
     lenient: bool,
     cancel: &Cancel,
 ) -> Result<Outcome> {
-    session.transaction.check_writable(tag)?;
+    session.check_writable(tag)?;
     if let CatalogChange::Configure { relation, options, .. } = change {
         let found = session.frontend.catalog().relations.get(relation).cloned();
         let found = found.ok_or_else(|| Error::user(SqlState::UNDEFINED_TABLE, "the relation was dropped meanwhile"))?;
@@ -215,7 +218,7 @@ pub(crate) async fn set_secret(
 
 /// CREATE SCHEMA.
 pub(crate) async fn create_schema(session: &mut Session, name: &str, if_not_exists: bool) -> Result<Outcome> {
-    session.transaction.check_writable("CREATE SCHEMA")?;
+    session.check_writable("CREATE SCHEMA")?;
     let exists = session.frontend.catalog().schemas.iter().any(|s| s == name) || name == eddyline_protocol::catalog::DEFAULT_SCHEMA;
     match (exists, if_not_exists) {
         (true, true) => {
@@ -238,7 +241,7 @@ pub(crate) async fn create_schema(session: &mut Session, name: &str, if_not_exis
 
 /// DROP SCHEMA, with what is in it.
 pub(crate) async fn drop_schema(session: &mut Session, name: &str, relations: &[ObjectId], cancel: &Cancel) -> Result<Outcome> {
-    session.transaction.check_writable("DROP SCHEMA")?;
+    session.check_writable("DROP SCHEMA")?;
     let coordinator = session.frontend.coordinator().clone();
     if !relations.is_empty() {
         cancel.race(coordinator.drop_relations(relations.to_vec(), true)).await?;

@@ -58,7 +58,7 @@ pub(crate) async fn run(session: &mut Session, dml: &Dml, parameters: &[ArrayRef
 
 async fn run_once(session: &mut Session, dml: &Dml, parameters: &[ArrayRef], cancel: &Cancel) -> Result<Outcome> {
     let command = command(dml.kind);
-    session.transaction.check_writable(command)?;
+    session.check_table_writable(dml.relation, command)?;
     let kind = match dml.kind {
         DmlKind::Insert => eddyline_serving::DmlKind::Insert,
         DmlKind::Update => eddyline_serving::DmlKind::Update,
@@ -122,7 +122,7 @@ pub(crate) async fn lock_rows(
     parameters: &[ArrayRef],
     cancel: &Cancel,
 ) -> Result<()> {
-    session.transaction.check_writable("SELECT FOR UPDATE")?;
+    session.check_writable("SELECT FOR UPDATE")?;
     let serving = session.frontend.serving().clone();
     let mut locks = no_locks(session);
     let mut waited = true;
@@ -176,11 +176,18 @@ async fn upsert(
     let rows = cancel.race(serving.new_rows(&point, &request)).await?;
     let keys = conflicts::keys(&point, dml.relation, &rows)?;
     lock(session, &mut locks, dml.relation, Some(&keys), cancel).await?;
-    let point = serving.pin(reads, Freshness::Latest)?.with_changes(session.transaction.changes().clone());
     let on = OnConflict { update: conflict.update.as_deref(), filter: conflict.filter.as_ref(), parameters };
     let returning = dml.returning.as_ref().map(|r| (r.exprs.as_slice(), &r.output));
-    let done = cancel.race(conflicts::resolve(&point, dml.relation, rows, on, returning, cancel)).await?;
     let (relation, desc) = point.relation(dml.relation)?;
+    let latest =
+        |session: &Session| Ok::<_, Error>(serving.pin(reads, Freshness::Latest)?.with_changes(session.transaction.changes().clone()));
+    let (mut done, new_keys) =
+        cancel.race(conflicts::resolve(&latest(session)?, dml.relation, rows.clone(), on, returning, cancel)).await?;
+    if !new_keys.is_empty() {
+        // Another session may be inserting one of the keys that rows move to.
+        lock(session, &mut locks, dml.relation, Some(&new_keys), cancel).await?;
+        done = cancel.race(conflicts::resolve(&latest(session)?, dml.relation, rows, on, returning, cancel)).await?.0;
+    }
     let epoch = write(session, &relation, &desc, done.changes, locks, cancel).await?;
     let tag = Tag::Affected("INSERT", done.affected);
     Ok(done.returning.map_or_else(|| Outcome::done(tag.clone()), |batch| Outcome::batch(tag.clone(), batch)).at(epoch))

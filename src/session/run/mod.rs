@@ -35,6 +35,7 @@ use std::time::Duration;
 pub(crate) async fn run(session: &mut Session, prepared: &Prepared, parameters: &[ArrayRef], cancel: &Cancel) -> Result<Outcome> {
     check_parameters(prepared, parameters)?;
     take_settings(session)?;
+    session.publish_access_mode()?;
     let version = session.frontend.catalog().version;
     let bound = match prepared.current_plan(session) {
         Ok(bound) => bound,

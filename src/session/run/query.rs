@@ -90,6 +90,7 @@ pub(crate) fn freshness(session: &Session) -> Freshness {
 
 /// Pins a read point for relations (views among them have been expanded): never behind the session's own writes, never silently behind what it has read.
 pub(crate) async fn pin(session: &mut Session, reads: &[ObjectId], cancel: &Cancel) -> Result<ReadPoint> {
+    session.transaction.note_query();
     if session.transaction.is_implicit() && reads_changed_view(session, reads) {
         // The statements of one text see their own changes in views, too: those are computed after a commit only.
         Box::pin(dml::write_collected(session, cancel)).await?;

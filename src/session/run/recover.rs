@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 /// See the module's documentation. One that fails does not keep the others back.
 pub(crate) async fn recover(session: &mut Session, cancel: &Cancel) -> Result<Outcome> {
-    session.transaction.check_writable("RECOVER")?;
+    session.check_writable("RECOVER")?;
     let coordinator = session.frontend.coordinator().clone();
     cancel.race(coordinator.recover()).await?;
     let mut first = None;

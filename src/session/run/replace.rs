@@ -20,7 +20,7 @@ const GRACE: Duration = Duration::from_secs(3);
 /// See the module's documentation.
 pub(crate) async fn replace(session: &mut Session, replace: &Replace, cancel: &Cancel) -> Result<Outcome> {
     let tag = format!("CREATE {}", ddl::noun(replace.kind));
-    session.transaction.check_writable(&tag)?;
+    session.check_writable(&tag)?;
     let coordinator = session.frontend.coordinator().clone();
     // Whatever happens, what is in such a schema goes: at the latest when the node starts again.
     let schema = temporary::schema_name(session.frontend.node());

@@ -4,7 +4,7 @@ use crate::outcome::{Notice, Outcome, Tag};
 use crate::prepared::{json_plan, text_columns};
 use crate::run::dml::no_transaction;
 use crate::session::Session;
-use crate::temporary;
+use crate::{access_mode, temporary};
 use arrow::array::{ArrayRef, LargeBinaryArray, RecordBatch, StringArray};
 use eddyline_serving::{Cancel, SessionNumbers};
 use eddyline_sql::statement::Discard;
@@ -22,6 +22,13 @@ pub(crate) fn set(session: &mut Session, name: &str, value: Option<&str>, local:
     }
     if let (true, Some(role)) = (name.eq_ignore_ascii_case("role"), value) {
         session.check_role(&session.frontend.catalog(), role)?;
+    }
+    if name.eq_ignore_ascii_case(access_mode::VARIABLE) {
+        session.variables.set(name, value.unwrap_or("off"))?;
+        if !session.transaction.is_open() {
+            return Ok(done.with_notices([Notice::warning("25P01", "SET TRANSACTION can only be used in transaction blocks")]));
+        }
+        return session.set_access_mode(session.variables.is_on(name)).map(|()| done);
     }
     match value {
         None => session.variables.reset(Some(name))?,
@@ -103,10 +110,12 @@ pub(crate) fn texts(tag: &'static str, names: &[&str], columns: Vec<Vec<String>>
 }
 
 /// BEGIN.
-pub(crate) fn begin(session: &mut Session, read_only: bool) -> Result<Outcome> {
-    let read_only = read_only || session.variables.is_on("default_transaction_read_only");
+pub(crate) fn begin(session: &mut Session, read_only: Option<bool>) -> Result<Outcome> {
     let done = Outcome::done(Tag::Plain("BEGIN".into()));
-    if session.transaction.begin(read_only) {
+    if let Some(read_only) = read_only {
+        session.set_access_mode(read_only)?;
+    }
+    if session.transaction.begin(session.is_read_only()) {
         session.variables.begin();
         return Ok(done);
     }

@@ -3,6 +3,7 @@
 //! New columns come last in storage, dropped ones stay there without a name, so what is stored and what runs over the table keep their places. Views know the
 //! columns by the names, and as many of them, as when they were created ([`ColumnDef::name_for`]). What has to be done to rows is done by statements that follow.
 
+use super::alter_checks::{contains_nulls, row_checks};
 use super::names::quoted;
 use super::query::plan_view;
 use super::{Binder, create, dml, functions, sequences, types};
@@ -37,8 +38,17 @@ pub(super) fn bind_alter(binder: &Binder<'_>, tree: &AlterTree) -> Result<Bound>
         .with_hint("Drop it, and create it anew."));
     }
     let (table, new) = (format!("{}.{}", quoted(&old.schema_name), quoted(&old.name)), Relation::clone(&old));
-    let mut altering =
-        Altering { binder, old: &old, new, table, nulls: Vec::new(), then: Vec::new(), undo: Vec::new(), dropped: Vec::new() };
+    let mut altering = Altering {
+        binder,
+        old: &old,
+        new,
+        table,
+        nulls: Vec::new(),
+        serial: Vec::new(),
+        then: Vec::new(),
+        undo: Vec::new(),
+        dropped: Vec::new(),
+    };
     tree.actions.iter().try_for_each(|action| altering.apply(action))?;
     altering.finish()
 }
@@ -49,8 +59,10 @@ struct Altering<'a, 'b> {
     new: Relation,
     /// Its name in SQL.
     table: String,
-    /// Columns that must have no NULL.
+    /// Columns that are NOT NULL already and whose rows are validated again.
     nulls: Vec<String>,
+    /// Positions of new SERIAL columns.
+    serial: Vec<usize>,
     /// Statements for after it.
     then: Vec<String>,
     /// What takes it back if one of them fails.
@@ -73,7 +85,7 @@ impl Altering<'_, '_> {
                 let column = &mut s.new.columns[position];
                 if column.nullable {
                     column.required = true;
-                    s.nulls.push(column.name.clone());
+                    s.nulls.extend(s.old.columns.get(position).filter(|c| c.required).map(|c| c.name.clone()));
                 }
                 Ok(())
             }),
@@ -124,6 +136,7 @@ impl Altering<'_, '_> {
             if numbered.identity.is_some() {
                 return Err(Error::unsupported("an identity column cannot be added to a table").with_hint("Use SERIAL or BIGSERIAL."));
             }
+            self.serial.push(self.new.columns.len());
             let is_taken = |name: &str| self.binder.context.catalog.find_any(&self.new.schema_name, name).is_some();
             let sequence = sequences::free_name(&self.new.name, name, "seq", is_taken);
             let full = format!("{}.{}", quoted(&self.new.schema_name), quoted(&sequence));
@@ -301,20 +314,22 @@ impl Altering<'_, '_> {
         };
         let kept =
             self.old.columns.iter().zip(&self.new.columns).all(|(old, new)| old.hidden == new.hidden && old.nullable == new.nullable);
-        if !indexes.is_empty() && !kept {
-            let text = [self.binder.parsed.text.clone()];
-            let statements = indexes.iter().map(without).chain(text).chain(indexes.iter().filter_map(again)).collect();
-            return Ok(Bound::InSteps { statements, undo: None, tag: TAG });
+        let drop = |r: &Arc<Relation>| {
+            format!("DROP {} IF EXISTS {}.{} CASCADE", r.kind.name().to_uppercase(), quoted(&r.schema_name), quoted(&r.name))
+        };
+        let text = [self.binder.parsed.text.clone()];
+        let instead: Vec<String> = if !indexes.is_empty() && !kept {
+            indexes.iter().map(without).chain(text).chain(indexes.iter().filter_map(again)).collect()
+        } else if !self.dropped.is_empty() {
+            self.dropped.iter().map(drop).chain(text).collect()
+        } else {
+            Vec::new()
+        };
+        for dropped in &self.dropped {
+            self.binder.own(&Object::Relation(dropped.id))?;
         }
         let renewed: Vec<String> = indexes.iter().flat_map(|r| [Some(without(r)), again(r)]).flatten().collect();
         self.then.extend(renewed);
-        if !self.dropped.is_empty() {
-            let drop = |r: &Arc<Relation>| {
-                format!("DROP {} IF EXISTS {}.{} CASCADE", r.kind.name().to_uppercase(), quoted(&r.schema_name), quoted(&r.name))
-            };
-            let statements = self.dropped.iter().map(drop).chain([self.binder.parsed.text.clone()]).collect();
-            return Ok(Bound::InSteps { statements, undo: None, tag: TAG });
-        }
         if self.new.columns == self.old.columns && self.nulls.is_empty() {
             return Ok(Bound::Nothing { tag: TAG });
         }
@@ -324,11 +339,14 @@ impl Altering<'_, '_> {
         let graph = if stored(&self.new) == stored(self.old) { None } else { Some(Box::new(plan_table(self.binder, &self.new)?)) };
         self.new.definition =
             format!("{};\n{}", self.old.definition, super::secrets::definition(RelationKind::Table, &self.binder.parsed.text));
+        let mut checks = row_checks(&self.table, self.old, &self.new, &self.serial);
+        for name in &self.nulls {
+            let query = format!("SELECT 1 FROM {} WHERE {} IS NULL LIMIT 1", self.table, quoted(name));
+            checks.push((query, Some(contains_nulls(&self.new.name, name))));
+        }
         let change = CatalogChange::AlterTable { relation: Box::new(self.new), graph, from: self.old.columns.clone() };
-        let null_in = |name: &String| (name.clone(), format!("SELECT 1 FROM {} WHERE {} IS NULL LIMIT 1", self.table, quoted(name)));
-        let nulls = self.nulls.iter().map(null_in).collect();
         let undo = if self.undo.is_empty() { None } else { Some(format!("ALTER TABLE {} {}", self.table, self.undo.join(", "))) };
-        Ok(Bound::AlterTable(Box::new(AlterTable { change, nulls, then: self.then, undo })))
+        Ok(Bound::AlterTable(Box::new(AlterTable { change, checks, instead, then: self.then, undo })))
     }
 }
 

@@ -4,6 +4,7 @@
 
 mod aggregates;
 mod alter;
+mod alter_checks;
 mod analyze;
 mod client;
 mod comments;
@@ -147,6 +148,9 @@ impl<'a> Binder<'a> {
             Tree::VerifyStore => Ok(Bound::VerifyStore),
             Tree::Compact => Ok(Bound::Compact),
             Tree::Verify { view } => verify::bind_verify(self, view),
+            Tree::AccessMode { variable, read_only } => {
+                Ok(Bound::SetVariable { name: (*variable).to_owned(), value: Some(read_only.to_string()), local: false })
+            }
             Tree::Begin { read_only } => Ok(Bound::Begin { read_only: *read_only }),
             Tree::Explain { inner, analyze: false, json } => crate::stream::explain::bind_explain(inner, &self.context, *json),
             Tree::Explain { inner, analyze: true, .. } => analyze::bind_analyze(inner, &self.context),

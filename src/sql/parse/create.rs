@@ -350,7 +350,9 @@ pub(super) fn parse_column(c: &mut Cursor<'_>, primary_key: &mut Vec<Named>) -> 
             column.default = Some(expression(c)?);
         } else if c.eat_words(&["generated", "always", "as"]) {
             c.expect(&Token::LParen)?;
-            column.generated = Some(expression(c)?);
+            let mut expr = c.sqlparser_element(|p| p.parse_expr())?;
+            check_depth(&mut expr)?;
+            column.generated = Some(expr);
             c.expect(&Token::RParen)?;
             c.eat_words(&["stored"]);
         } else if c.eat_words(&["as"]) {
@@ -375,7 +377,7 @@ pub(super) fn named(c: &mut Cursor<'_>) -> Result<Named> {
 }
 
 pub(super) fn expression(c: &mut Cursor<'_>) -> Result<ast::Expr> {
-    let mut expr = c.sqlparser_element(|p| p.parse_expr())?;
+    let mut expr = c.column_expression()?;
     check_depth(&mut expr)?;
     Ok(expr)
 }

@@ -175,15 +175,31 @@ impl<'a> Cursor<'a> {
 
     /// The same for one element of a list, without a look at the others: the parser takes a copy of all that it is given.
     pub(crate) fn sqlparser_element<T>(&mut self, parse: impl Fn(&mut Parser<'_>) -> Result<T, ParserError>) -> Result<T> {
+        self.sqlparser_before(|_| false, parse)
+    }
+
+    /// An expression in a column definition. It ends before the constraint NOT NULL, which sqlparser would read as IS NOT NULL.
+    pub(crate) fn column_expression(&mut self) -> Result<sqlparser::ast::Expr> {
+        let rest = self.rest();
+        let is = |at: usize, wanted: &str| rest.get(at).and_then(word).is_some_and(|word| word == wanted);
+        self.sqlparser_before(|at| at > 0 && is(at, "not") && is(at + 1, "null") && !is(at - 1, "is"), |p| p.parse_expr())
+    }
+
+    /// Parses up to the end of a list element, or up to the first position outside brackets for which `ends` holds.
+    fn sqlparser_before<T>(
+        &mut self,
+        ends: impl Fn(usize) -> bool,
+        parse: impl Fn(&mut Parser<'_>) -> Result<T, ParserError>,
+    ) -> Result<T> {
         let mut depth = 0usize;
-        let end = self.rest().iter().position(|t| {
+        let end = self.rest().iter().enumerate().position(|(at, t)| {
             match t.token {
                 Token::LParen | Token::LBracket => depth += 1,
                 Token::RParen | Token::RBracket if depth > 0 => depth -= 1,
                 Token::RParen => return true,
                 _ => {}
             }
-            depth == 0 && t.token == Token::Comma
+            depth == 0 && (t.token == Token::Comma || ends(at))
         });
         match end {
             // What is wrong is said with all the text behind it.

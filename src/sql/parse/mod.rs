@@ -121,6 +121,11 @@ pub(crate) enum Tree {
     },
     /// BEGIN, START TRANSACTION.
     Begin {
+        read_only: Option<bool>,
+    },
+    /// SET TRANSACTION and SET SESSION CHARACTERISTICS AS TRANSACTION with an access mode.
+    AccessMode {
+        variable: &'static str,
         read_only: bool,
     },
     /// EXPLAIN of a statement of ours.
@@ -267,6 +272,9 @@ fn parse_tree(c: &mut Cursor<'_>) -> Result<Tree> {
         return Ok(Tree::VerifyStore);
     } else if c.at_words(&["begin"]) || c.at_words(&["start", "transaction"]) {
         return parse_begin(c);
+    } else if let Some(variable) = set_transaction(c) {
+        // All isolation levels behave alike: a read sees whole epochs.
+        return Ok(transaction_modes(c)?.map_or(Tree::Nothing { tag: "SET" }, |read_only| Tree::AccessMode { variable, read_only }));
     } else if c.at_words(&["prepare"]) {
         return parse_prepare(c);
     } else if c.at_words(&["subscribe"]) {
@@ -349,11 +357,18 @@ fn refused_statement(c: &Cursor<'_>) -> Option<&'static str> {
 }
 
 fn parse_begin(c: &mut Cursor<'_>) -> Result<Tree> {
-    let mut read_only = false;
     c.next();
+    Ok(Tree::Begin { read_only: transaction_modes(c)? })
+}
+
+/// The access mode, if one is given: `true` for READ ONLY.
+fn transaction_modes(c: &mut Cursor<'_>) -> Result<Option<bool>> {
+    let mut read_only = None;
     while let Some(word) = c.peek_word() {
         if c.eat_words(&["read", "only"]) {
-            read_only = true;
+            read_only = Some(true);
+        } else if c.eat_words(&["read", "write"]) {
+            read_only = Some(false);
         } else if matches!(word.as_str(), "work" | "transaction" | "isolation" | "level" | "read" | "write" | "committed" | "uncommitted")
             || matches!(word.as_str(), "repeatable" | "serializable" | "not" | "deferrable")
         {
@@ -363,7 +378,19 @@ fn parse_begin(c: &mut Cursor<'_>) -> Result<Tree> {
         }
         c.eat(&Token::Comma);
     }
-    Ok(Tree::Begin { read_only })
+    Ok(read_only)
+}
+
+/// Consumes the words before transaction modes; returns the variable that holds the access mode.
+fn set_transaction(c: &mut Cursor<'_>) -> Option<&'static str> {
+    if c.eat_words(&["set", "session", "characteristics", "as", "transaction"]) {
+        return Some("default_transaction_read_only");
+    }
+    let forms: [&[&str]; 3] = [&["set", "transaction"], &["set", "local", "transaction"], &["set", "session", "transaction"]];
+    let has_modes =
+        |form: &&[&str]| ["read", "isolation", "not", "deferrable"].iter().any(|mode| c.at_words(&[form, &[*mode][..]].concat()));
+    let form = forms.into_iter().find(has_modes)?;
+    c.eat_words(form).then_some("transaction_read_only")
 }
 
 fn parse_explain(c: &mut Cursor<'_>) -> Result<Tree> {

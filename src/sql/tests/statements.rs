@@ -164,8 +164,11 @@ fn session_statements_are_recognised() {
     );
     assert!(matches!(session.bind("RESET ALL").unwrap(), Bound::ResetVariable { name: None }));
     assert!(matches!(session.bind("FLUSH").unwrap(), Bound::Flush));
-    assert!(matches!(session.bind("START TRANSACTION ISOLATION LEVEL SERIALIZABLE, READ ONLY").unwrap(), Bound::Begin { read_only: true }));
-    assert!(matches!(session.bind("BEGIN").unwrap(), Bound::Begin { read_only: false }));
+    assert!(matches!(
+        session.bind("START TRANSACTION ISOLATION LEVEL SERIALIZABLE, READ ONLY").unwrap(),
+        Bound::Begin { read_only: Some(true) }
+    ));
+    assert!(matches!(session.bind("BEGIN").unwrap(), Bound::Begin { read_only: None }));
     assert!(matches!(session.bind("END").unwrap(), Bound::Commit));
     assert!(matches!(session.bind("ABORT").unwrap_or(Bound::Rollback), Bound::Rollback));
     assert!(matches!(session.bind("PREPARE p (int) AS SELECT * FROM users WHERE id = $1").unwrap(), Bound::Prepare { .. }));
