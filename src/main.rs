@@ -1,8 +1,8 @@
 //! The program: arguments, settings, logging, then a node until a signal.
 
 use clap::{CommandFactory, Parser, Subcommand};
-use eddyline::config::{ClusterConfig, Config, Flags};
-use eddyline::{ClusterNode, Node, bench, demo, shell};
+use eddyline::config::Flags;
+use eddyline::{Node, bench, demo, shell};
 use eddyline_protocol::node::Role;
 use std::process::ExitCode;
 
@@ -124,9 +124,6 @@ fn serve(flags: &Flags) -> ExitCode {
         Ok(runtime) => runtime,
         Err(error) => return wrong(&error),
     };
-    if let Some(cluster) = config.cluster.clone() {
-        return runtime.block_on(serve_in_cluster(config, cluster));
-    }
     runtime.block_on(async {
         let node = match Node::start(config).await {
             Ok(node) => node,
@@ -142,9 +139,10 @@ fn serve(flags: &Flags) -> ExitCode {
         };
         if let Some(error) = &halted {
             eprintln!("eddyline: {error}");
+            // It cannot, or must not, write a last checkpoint. Recovery is the same as after a crash.
+            std::process::exit(1);
         }
         match node.shutdown().await {
-            Ok(()) if halted.is_some() => ExitCode::FAILURE,
             Ok(()) => ExitCode::SUCCESS,
             Err(error) => {
                 eprintln!("eddyline: {error}");
@@ -152,20 +150,4 @@ fn serve(flags: &Flags) -> ExitCode {
             }
         }
     })
-}
-
-async fn serve_in_cluster(config: Config, cluster: ClusterConfig) -> ExitCode {
-    let node = match ClusterNode::start(config, cluster).await {
-        Ok(node) => node,
-        Err(error) => return wrong(&error),
-    };
-    node.greet();
-    eddyline::wait_for_signal().await;
-    match node.shutdown().await {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("eddyline: {error}");
-            ExitCode::FAILURE
-        }
-    }
 }

@@ -74,7 +74,7 @@ pub struct Surroundings {
     pub turn_started: u64,
     /// Time in which others had it while this task was in the middle of something.
     pub away_nanos: u64,
-    /// The job was dropped: nobody wants its results any more, only barriers have to pass.
+    /// The job was dropped or has failed: nobody wants its results any more, only barriers have to pass.
     pub forsaken: Arc<AtomicBool>,
 }
 
@@ -112,11 +112,16 @@ pub async fn yield_once() {
 #[derive(Default)]
 pub struct Chain {
     levels: Vec<Level>,
+    /// The job's number, for fail points.
+    job: String,
+    /// An operator itself has failed, as opposed to a read or a send on its behalf.
+    is_broken: bool,
 }
 
 impl Chain {
     /// Adds an operator at the end. `job` labels its metrics.
     pub fn add(&mut self, operator: Box<dyn Operator>, name: &'static str, id: OperatorId, job: &str) {
+        job.clone_into(&mut self.job);
         let label = format!("{name} {id}");
         let rows_in = metrics::counter!("eddyline_operator_rows_in_total", "job" => job.to_owned(), "operator" => label.clone());
         let rows_out = metrics::counter!("eddyline_operator_rows_out_total", "job" => job.to_owned(), "operator" => label.clone());
@@ -124,6 +129,11 @@ impl Chain {
         let name: Arc<str> = label.into();
         let figures = Arc::new(OperatorFigures { name: name.clone(), ..OperatorFigures::default() });
         self.levels.push(Level { operator, name, figures, cx: OpContext::default(), sample: None, rows_in, rows_out, is_sink });
+    }
+
+    /// Whether an operator itself has failed. Operators do no I/O, so the same input would fail again.
+    pub fn is_broken(&self) -> bool {
+        self.is_broken
     }
 
     /// Number of operators.
@@ -239,7 +249,12 @@ impl Chain {
             add(&around.figures.rows_out, chunk.num_rows() as u64);
         }
         slot.sample = Some(chunk.clone());
-        self.call(level, around, |operator, cx| operator.push(port, chunk, cx))
+        let fails = eddyline_env::failpoint::hit_labelled("actors_operator", &self.job);
+        self.call(
+            level,
+            around,
+            |operator, cx| if fails { Err(Error::internal("fail point actors_operator")) } else { operator.push(port, chunk, cx) },
+        )
     }
 
     async fn drain(&mut self, from: usize, around: &mut Surroundings) -> Result<(), Failure> {
@@ -300,6 +315,7 @@ impl Chain {
         if !slot.cx.errors.is_empty() {
             around.errors.take(&slot.name, &mut slot.cx.errors);
         }
+        self.is_broken |= !matches!(result, Ok(Ok(_)));
         match result {
             Ok(Ok(value)) => Ok(value),
             Ok(Err(error)) => Err(self.failure(level, error)),

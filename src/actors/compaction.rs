@@ -1,14 +1,14 @@
 //! `CompactionActor`: a shell that runs the store's compactions and garbage collection in the background.
 //!
 //! Ticks come as messages from a task of the shared runtime, and the work itself runs there too, so the actor never holds its arbiter. At most one compaction
-//! runs, and it is followed by a pause in proportion to its length, which bounds its share of a core. What it compacts is committed by the callback.
+//! runs, and it is followed by a pause in proportion to its length, which bounds its share of a core. What it compacts is committed through meta.
 
 use crate::shard::post_tick;
 use crate::worker::Worker;
 use actix::{Actor, Addr, Context, Handler, Message};
 use eddyline_env::{clock, spawn};
 use eddyline_protocol::VersionDelta;
-use eddyline_store::{GARBAGE_AT_ONCE, Store};
+use eddyline_store::{DeletionAuthority, GARBAGE_AT_ONCE, Store};
 use eddyline_types::{Epoch, ErrorKind, Result};
 use futures::future::BoxFuture;
 use std::sync::Arc;
@@ -16,17 +16,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// Commits a compaction's delta, made in the given turn, through meta and installs the version. `false`: another change won, it was not committed; neither was it
-/// after an error.
-pub type CommitDelta = Arc<dyn Fn(u64, VersionDelta) -> BoxFuture<'static, Result<bool>> + Send + Sync>;
+/// The right to compact and to collect garbage, which one node holds at a time.
+pub trait CompactorLease: DeletionAuthority + 'static {
+    /// The number of the lease, if this node holds it.
+    fn held(&self) -> Option<u64>;
 
-/// What other nodes have to do with it.
-pub trait Others: Send + Sync + 'static {
-    /// Whether this node may compact and delete now: the number of its turn.
-    fn turn(&self) -> Option<u64>;
-
-    /// Returns when every commit that is under way now is installed here.
-    fn confirm(&self) -> BoxFuture<'_, Result<()>>;
+    /// Commits a delta that was made under a lease, and installs the version. `false`: meta rejected it. After an error the outcome is
+    /// unknown, and no lease is held until it is settled.
+    fn commit(&self, lease: u64, delta: VersionDelta) -> BoxFuture<'_, Result<bool>>;
 }
 
 /// Settings, resolved.
@@ -67,8 +64,7 @@ impl Message for Tick {
 
 struct CompactionActor {
     store: Store,
-    commit: CommitDelta,
-    others: Arc<dyn Others>,
+    lease: Arc<dyn CompactorLease>,
     cpu_share: f64,
     is_running: Arc<AtomicBool>,
     is_collecting: Arc<AtomicBool>,
@@ -91,34 +87,40 @@ impl Handler<Tick> for CompactionActor {
     type Result = ();
 
     fn handle(&mut self, tick: Tick, _: &mut Self::Context) {
-        if self.others.turn().is_none() {
+        self.tick(&tick);
+    }
+}
+
+impl CompactionActor {
+    fn tick(&self, tick: &Tick) {
+        if self.lease.held().is_none() {
             return;
         }
         // Under a steady load compactions may not end for hours, and what they leave behind is much.
         if tick.collect_garbage && !self.is_collecting.swap(true, Ordering::AcqRel) {
-            let (store, others, running) = (self.store.clone(), self.others.clone(), Running(self.is_collecting.clone()));
+            let (store, lease, running) = (self.store.clone(), self.lease.clone(), Running(self.is_collecting.clone()));
             spawn::task("garbage", async move {
                 let _running = running;
-                collect_garbage(&store, others.as_ref()).await;
+                collect_garbage(&store, lease.as_ref()).await;
             });
         }
         if self.is_running.swap(true, Ordering::AcqRel) {
             return;
         }
-        let (store, commit, share, running) = (self.store.clone(), self.commit.clone(), self.cpu_share, Running(self.is_running.clone()));
-        let others = self.others.clone();
+        let (store, share, running) = (self.store.clone(), self.cpu_share, Running(self.is_running.clone()));
+        let lease = self.lease.clone();
         spawn::task("compaction", async move {
             let _running = running;
-            compact(&store, &commit, others.as_ref(), share).await;
+            compact(&store, lease.as_ref(), share).await;
         });
     }
 }
 
 /// Deletes what nothing names; one call of the store deletes a bounded number. Returns when it may be time for the next look: each lists all objects.
-async fn collect_garbage(store: &Store, others: &dyn Others) {
+async fn collect_garbage(store: &Store, lease: &dyn CompactorLease) {
     let start = clock::now();
     loop {
-        match store.collect_garbage(others.confirm()).await {
+        match store.collect_garbage(lease).await {
             Ok(GARBAGE_AT_ONCE) => {}
             Ok(_) => break,
             Err(error) => {
@@ -131,22 +133,25 @@ async fn collect_garbage(store: &Store, others: &dyn Others) {
 }
 
 /// Compacts until there is nothing to do or something fails.
-async fn compact(store: &Store, commit: &CommitDelta, others: &dyn Others, cpu_share: f64) {
-    // What is merged counts only in the turn in which it was begun.
-    while let Some(turn) = others.turn() {
+async fn compact(store: &Store, lease: &dyn CompactorLease, cpu_share: f64) {
+    // What is merged counts only under the lease that it began with.
+    while let Some(number) = lease.held() {
         let start = clock::now();
         let result = match store.compact_once().await {
             Ok(Some(delta)) => {
-                let committed = commit(turn, delta.clone()).await;
+                let committed = lease.commit(number, delta).await;
                 if !matches!(committed, Ok(true)) {
                     // Until then the store starts no other compaction.
-                    store.abandon(&delta);
+                    store.abandon();
                 }
-                committed.map(drop)
+                committed
             }
             Ok(None) => return,
             Err(error) => Err(error),
         };
+        if matches!(result, Ok(false)) {
+            return clock::sleep(FAILED_PAUSE).await;
+        }
         if let Err(error) = result {
             if error.kind() == ErrorKind::Cancelled {
                 return;
@@ -173,12 +178,16 @@ async fn next_look(store: &Store, interval: Duration) {
 
 impl Worker {
     /// Starts compactions in the background, until the returned token is cancelled.
-    pub fn start_compaction(&self, config: CompactionConfig, commit: CommitDelta, others: Arc<dyn Others>) -> CancellationToken {
+    pub fn start_compaction(&self, config: CompactionConfig, lease: Arc<dyn CompactorLease>) -> CancellationToken {
         let (store, is_running, is_collecting) = (self.hub().store().clone(), Arc::default(), Arc::default());
-        let actor = CompactionActor { store, commit, others, cpu_share: config.cpu_share, is_running, is_collecting };
-        let address: Addr<CompactionActor> = match self.arbiters() {
-            Some(arbiters) => Actor::start_in_arbiter(arbiters.arbiter(u32::MAX), move |_| actor),
-            None => actor.start(),
+        let actor = CompactionActor { store, lease, cpu_share: config.cpu_share, is_running, is_collecting };
+        let deliver: Box<dyn Fn(Tick) + Send> = match self.arbiters() {
+            Some(arbiters) => {
+                let address: Addr<CompactionActor> = Actor::start_in_arbiter(arbiters.arbiter(u32::MAX), move |_| actor);
+                Box::new(move |tick| post_tick(&address, tick))
+            }
+            // A simulated node has no arbiters.
+            None => Box::new(move |tick| actor.tick(&tick)),
         };
         let forgetting = self.hub().store().clone();
         let stop = CancellationToken::new();
@@ -193,7 +202,7 @@ impl Worker {
                 if let Some(retention) = config.retention {
                     forgetting.forget_before(Epoch::from_millis(clock::unix_millis().saturating_sub(retention.as_millis() as u64)));
                 }
-                post_tick(&address, Tick { collect_garbage });
+                deliver(Tick { collect_garbage });
             }
         });
         stop

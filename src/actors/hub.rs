@@ -332,6 +332,7 @@ impl Hub {
             let backfilled = jobs.iter().copied().filter(|j| registry.is_backfilled(*j, barrier.epoch)).collect();
             self.tell(ExecutorEvent::Collected { domain: barrier.domain, attempt, epoch: barrier.epoch, backfilled, rows });
             if let Some(Mutation::Drop { jobs: dropped }) = barrier.mutation.as_deref() {
+                self.store.release(dropped.iter().filter_map(|job| registry.jobs.get(job)).flat_map(|e| &e.job.graph.tables).map(|t| t.id));
                 // Their shards end by themselves; those that wait for nothing more are let go here.
                 dropped.iter().for_each(|job| drop(registry.remove(*job)));
             }
@@ -370,6 +371,15 @@ impl Hub {
         let (domain, attempt) = (entry.domain, entry.attempt);
         drop(registry);
         self.fail_domain(domain, attempt, job, failure.operator.clone(), failure.error.clone());
+    }
+
+    /// Asks meta to detach a job. `false`: it reads no other job, so there is nothing to detach it from.
+    pub fn operator_failed(&self, job: JobId, failure: &Failure) -> bool {
+        let registry = self.registry.lock();
+        let Some(entry) = registry.jobs.get(&job).filter(|e| e.is_built && e.job.graph.backfills().next().is_some()) else { return false };
+        let (operator, error) = (failure.operator.clone(), failure.error.clone());
+        self.tell(ExecutorEvent::OperatorFailed { domain: entry.domain, attempt: entry.attempt, job, operator, error });
+        true
     }
 
     /// Tells meta that a domain failed, unless it was told.

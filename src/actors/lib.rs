@@ -28,7 +28,7 @@ pub mod task;
 pub mod uploads;
 pub mod worker;
 
-pub use compaction::{CommitDelta, CompactionConfig, Others};
+pub use compaction::{CompactionConfig, CompactorLease};
 pub use credit::Budget;
 pub use delivery::{OpenSink, SinkDetail};
 pub use exchange::{Directory, EXCHANGE};

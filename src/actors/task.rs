@@ -179,13 +179,13 @@ impl Task {
         match event {
             Event::Chunk(Aligned::Chunk { port, chunk, permit }) => {
                 add(&self.around.figures.rows_in, chunk.num_rows() as u64);
-                self.chain.push(0, port, chunk, &mut self.around).await?;
+                self.chain.push(0, port, chunk, &mut self.around).await.or_else(|failure| self.contain(failure))?;
                 drop(permit);
             }
             Event::Barrier(issued) | Event::Chunk(Aligned::Barrier(issued)) => return self.barrier(issued).await,
-            Event::Inflow(inflow) => self.inflow(inflow).await?,
+            Event::Inflow(inflow) => self.inflow(inflow).await.or_else(|failure| self.contain(failure))?,
             Event::Background => {
-                let rows = self.chain.background(&mut self.around).await?;
+                let rows = self.chain.background(&mut self.around).await.or_else(|failure| self.contain(failure).map(|()| 0))?;
                 let is_done = !self.chain.has_background_work();
                 // Its completion is reported with a barrier, so one is needed even if no row came.
                 self.enter(rows, is_done);
@@ -193,6 +193,15 @@ impl Task {
             Event::Closed => return Ok(false),
         }
         Ok(true)
+    }
+
+    /// After an operator's own failure the shard keeps passing barriers, so that meta can detach its job without a rollback.
+    fn contain(&self, failure: Failure) -> Result<(), Failure> {
+        if !self.chain.is_broken() || !self.hub.operator_failed(self.identity.job, &failure) {
+            return Err(failure);
+        }
+        self.around.forsaken.store(true, Ordering::Relaxed);
+        Ok(())
     }
 
     async fn inflow(&mut self, inflow: Inflow) -> Result<(), Failure> {
@@ -258,7 +267,7 @@ impl Task {
         }
         // What is upstream of the barrier is readable at its epoch: a backfill reads its first page in here.
         self.around.reader.last_barrier = barrier.epoch;
-        self.chain.barrier(barrier, &mut self.around).await?;
+        self.chain.barrier(barrier, &mut self.around).await.or_else(|failure| self.contain(failure))?;
         self.around.outputs.flush().await.map_err(Failure::of_shard("Dispatch"))?;
         self.write(barrier).map_err(Failure::of_shard("Store"))?;
         self.connect(self.attached(barrier.mutation.as_deref())).map_err(Failure::of_shard("Dispatch"))?;
@@ -268,7 +277,9 @@ impl Task {
         }
         let first = !std::mem::replace(&mut self.started, true);
         self.begin_epoch(barrier, first).await.map_err(Failure::of_shard(&self.identity.head))?;
-        self.measure(barrier.is_checkpoint())?;
+        if !self.around.is_forsaken() {
+            self.measure(barrier.is_checkpoint()).or_else(|failure| self.contain(failure))?;
+        }
         self.report(&issued);
         Ok(!barrier.drops(self.identity.job))
     }

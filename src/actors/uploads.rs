@@ -5,7 +5,7 @@
 //! but for a store that is away or full: that is no fault of a job, and is waited for.
 
 use crate::hub::Hub;
-use eddyline_env::failpoint;
+use eddyline_env::{clock, failpoint};
 use eddyline_types::{DomainId, Epoch, Error, ErrorKind, JobId, Result, TableId};
 use futures::StreamExt;
 use futures::stream::FuturesOrdered;
@@ -17,6 +17,8 @@ use tokio_util::sync::CancellationToken;
 /// First wait before a store that is away is tried again; twice as long each time.
 const FIRST_WAIT: Duration = Duration::from_millis(100);
 const LONGEST_WAIT: Duration = Duration::from_secs(5);
+/// An upload that takes longer is reported as stalled: meta then pauses the sources and waits, where it would roll back and start again.
+const SLOW: Duration = Duration::from_secs(60);
 
 /// A checkpoint that all shards have passed.
 pub struct Checkpoint {
@@ -98,12 +100,24 @@ async fn upload(
     if failpoint::hit("actors_upload") {
         return (checkpoint, Err(Error::unavailable("fail point actors_upload")));
     }
+    let last_error = parking_lot::Mutex::new(None);
     let patience = |error: &Error, failures: u32| {
         (error.kind() == ErrorKind::Unavailable).then(|| {
             hub.stalled(domain, attempt, error.clone());
+            *last_error.lock() = Some(error.clone());
             (FIRST_WAIT * 2u32.saturating_pow(failures - 1)).min(LONGEST_WAIT)
         })
     };
-    let result = hub.store().upload_patiently(&checkpoint.tables, checkpoint.epoch, patience).await;
+    let result = {
+        let mut upload = std::pin::pin!(hub.store().upload_patiently(&checkpoint.tables, checkpoint.epoch, patience));
+        loop {
+            match clock::timeout(SLOW, &mut upload).await {
+                Some(result) => break result,
+                None => {
+                    hub.stalled(domain, attempt, last_error.lock().take().unwrap_or_else(|| Error::unavailable("the object store is slow")))
+                }
+            }
+        }
+    };
     (checkpoint, result)
 }

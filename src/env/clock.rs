@@ -29,7 +29,7 @@ const SIMULATED_START: u64 = 1_800_000_000_000_000;
 /// Microseconds since the Unix epoch.
 pub fn unix_micros() -> u64 {
     if let Some(elapsed) = simulation::elapsed() {
-        return SIMULATED_START + elapsed.as_micros() as u64;
+        return (SIMULATED_START + elapsed.as_micros() as u64).saturating_add_signed(simulation::clock_offset_micros());
     }
     std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).map_or(0, |d| d.as_micros() as u64)
 }

@@ -1,5 +1,10 @@
 //! A simulated world on one thread: its own clock, and all work in the runtimes of that thread. Paused time of tokio does the rest.
 
+mod process;
+
+pub use process::{Disturbance, Process, ProcessStatus, disturb, fail};
+pub(crate) use process::{clock_offset_micros, inherit};
+
 use std::cell::Cell;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

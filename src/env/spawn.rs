@@ -2,11 +2,14 @@
 //! sources have threads beside it: they may compute without a pause, and what keeps a node alive must not wait for them.
 #![allow(clippy::disallowed_methods)]
 
-use crate::simulation;
+use crate::{clock, simulation};
+use parking_lot::{Condvar, Mutex};
 use rayon::{ThreadPool, ThreadPoolBuilder};
 use std::cell::Cell;
 use std::future::Future;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::OnceLock;
+use std::time::Duration;
 use thread_priority::{ThreadPriority, ThreadPriorityValue};
 use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
 pub use tokio::task::JoinHandle;
@@ -27,9 +30,15 @@ struct Apart {
 /// Threads for queries: many more than cores, so that short queries find one free and the operating system shares the cores out.
 const QUERY_THREADS: usize = 64;
 
-/// With a niceness of 10, and a deep stack: plans are walked by recursion.
+/// The stack that the deepest statement needs. The kernel counts all of it as committed memory, so few threads have one.
+pub const DEEP_STACK_BYTES: usize = 256 << 20;
+
+/// With a niceness of 10.
 static QUERIES: Apart =
-    Apart { runtime: OnceLock::new(), name: "query", threads: Some(QUERY_THREADS), priority: 25, stack_bytes: 256 << 20 };
+    Apart { runtime: OnceLock::new(), name: "query", threads: Some(QUERY_THREADS), priority: 25, stack_bytes: 16 << 20 };
+/// The same for deep plans, which are walked by recursion.
+static DEEP_QUERIES: Apart =
+    Apart { runtime: OnceLock::new(), name: "deep-query", threads: Some(4), priority: 25, stack_bytes: DEEP_STACK_BYTES };
 /// With a niceness of 5: shards that have rows go before those who bring more.
 static SOURCES: Apart = Apart { runtime: OnceLock::new(), name: "source", threads: None, priority: 37, stack_bytes: 8 << 20 };
 
@@ -44,7 +53,7 @@ impl Apart {
         F::Output: Send + 'static,
     {
         if simulation::is_on() {
-            return handle().spawn(future);
+            return simulated(Box::pin(future));
         }
         self.runtime.get_or_init(|| self.build()).spawn(future)
     }
@@ -113,7 +122,20 @@ where
     F::Output: Send + 'static,
 {
     tracing::trace!(task = name, "start");
-    handle().spawn(future)
+    if simulation::is_on() { simulated(Box::pin(future)) } else { handle().spawn(future) }
+}
+
+fn simulated<T: Send + 'static>(future: futures::future::BoxFuture<'static, T>) -> JoinHandle<T> {
+    handle().spawn(simulation::inherit(future))
+}
+
+/// As [`query`], on threads with stacks of [`DEEP_STACK_BYTES`].
+pub fn deep_query<F>(future: F) -> JoinHandle<F::Output>
+where
+    F: Future + Send + 'static,
+    F::Output: Send + 'static,
+{
+    DEEP_QUERIES.spawn(future)
 }
 
 /// Starts a task on the threads for queries.
@@ -142,26 +164,70 @@ pub fn waiting<T>(work: impl FnOnce() -> T) -> T {
     }
 }
 
-/// Threads for work that a statement waits for. They stay: to start one for each piece, with a deep stack, would stop all others at the memory map again and again.
+/// Threads for work that a statement waits for. They start on demand and are reused, because mapping a deep stack stalls the other threads.
 struct Heavy {
-    pool: OnceLock<ThreadPool>,
+    threads: Mutex<HeavyThreads>,
+    returned: Condvar,
     name: &'static str,
     /// `None`: one for each core.
-    threads: Option<usize>,
+    limit: Option<usize>,
 }
 
-static LONG: Heavy = Heavy { pool: OnceLock::new(), name: "heavy", threads: Some(16) };
+struct HeavyThreads {
+    /// Pools of one thread, which can run borrowed work, with the time of their last use; oldest first.
+    idle: Vec<(ThreadPool, clock::Instant)>,
+    started: usize,
+}
+
+/// A heavy thread ends after being idle for this long.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+
+static LONG: Heavy = Heavy::new("heavy", Some(16));
 /// However many want it, the cores are there for others, too.
-static LARGE: Heavy = Heavy { pool: OnceLock::new(), name: "large", threads: None };
+static LARGE: Heavy = Heavy::new("large", None);
 
 impl Heavy {
+    const fn new(name: &'static str, limit: Option<usize>) -> Self {
+        Heavy { threads: Mutex::new(HeavyThreads { idle: Vec::new(), started: 0 }), returned: Condvar::new(), name, limit }
+    }
+
     fn run<T: Send>(&'static self, work: impl FnOnce() -> T + Send) -> T {
-        let start = || {
-            let builder = ThreadPoolBuilder::new().num_threads(self.threads.unwrap_or(0)).stack_size(QUERIES.stack_bytes);
-            let builder = builder.thread_name(|number| format!("{}-{number}", self.name)).start_handler(|_| QUERIES.settle());
-            builder.build().expect("threads can be started")
-        };
-        self.pool.get_or_init(start).install(work)
+        let thread = self.acquire();
+        let output = catch_unwind(AssertUnwindSafe(|| thread.install(work)));
+        self.threads.lock().idle.push((thread, clock::now()));
+        self.returned.notify_one();
+        output.unwrap_or_else(|panic| resume_unwind(panic))
+    }
+
+    fn acquire(&'static self) -> ThreadPool {
+        let mut threads = self.threads.lock();
+        loop {
+            if let Some((thread, _)) = threads.idle.pop() {
+                return thread;
+            }
+            if threads.started < self.limit.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from)) {
+                break;
+            }
+            self.returned.wait(&mut threads);
+        }
+        let builder = ThreadPoolBuilder::new().num_threads(1).stack_size(DEEP_STACK_BYTES);
+        let thread =
+            builder.thread_name(|_| self.name.to_owned()).start_handler(|_| QUERIES.settle()).build().expect("threads can be started");
+        threads.started += 1;
+        task("idle-thread", self.end_one_when_idle());
+        thread
+    }
+
+    async fn end_one_when_idle(&self) {
+        loop {
+            clock::sleep(IDLE_TIMEOUT / 2).await;
+            let mut threads = self.threads.lock();
+            if threads.idle.first().is_some_and(|(_, since)| since.elapsed() >= IDLE_TIMEOUT) {
+                threads.idle.remove(0);
+                threads.started -= 1;
+                return;
+            }
+        }
     }
 }
 
@@ -176,12 +242,28 @@ pub fn heavy<T: Send>(large: bool, work: impl FnOnce() -> T + Send) -> T {
     }
 }
 
-/// Runs blocking or CPU-heavy work on the shared runtime's blocking pool.
+/// Runs blocking or CPU-heavy work on the blocking pool.
 pub fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
     if simulation::is_on() {
-        return handle().spawn(async move { work() });
+        return simulated(Box::pin(async move { work() }));
     }
-    handle().spawn_blocking(work)
+    let shared = handle();
+    blocking_pool(&shared).spawn_blocking(move || {
+        let _entered = shared.enter();
+        work()
+    })
+}
+
+/// The shared runtime's own pool would give each of its hundreds of threads a deep stack.
+fn blocking_pool(shared: &Handle) -> Handle {
+    static POOL: OnceLock<Runtime> = OnceLock::new();
+    // A test's paused clock waits only for blocking work of its own runtime.
+    if shared.runtime_flavor() != RuntimeFlavor::MultiThread {
+        return shared.clone();
+    }
+    let build =
+        || Builder::new_current_thread().thread_name("blocking").thread_stack_size(8 << 20).build().expect("a runtime without threads");
+    POOL.get_or_init(build).handle().clone()
 }
 
 /// Runs a future that computes for long between its waits on the blocking pool: the shared runtime's own threads go on with I/O.
@@ -192,9 +274,9 @@ where
 {
     let handle = handle();
     if simulation::is_on() {
-        return handle.spawn(future);
+        return simulated(Box::pin(future));
     }
-    handle.clone().spawn_blocking(move || handle.block_on(future))
+    blocking_pool(&handle).spawn_blocking(move || handle.block_on(future))
 }
 
 /// Runs a future that blocks between its waits, as long as it likes, on an operating-system thread of its own. It needs no runtime: no timers, no sockets.

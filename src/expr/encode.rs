@@ -60,6 +60,9 @@ pub fn encode_positional(expr: &Expr) -> Result<Vec<u8>> {
 /// The expression back, with columns named by position.
 pub fn decode(bytes: &[u8]) -> Result<Expr> {
     let (version, body) = bytes.split_first().ok_or_else(|| Error::corruption("an encoded expression is empty"))?;
+    if *version > VERSION {
+        return Err(Error::corruption(format!("an expression was written by a newer release of Eddyline (version {version})")));
+    }
     if *version != VERSION {
         return Err(Error::corruption(format!("an expression has version {version}, this program reads {VERSION}")));
     }

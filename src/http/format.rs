@@ -10,7 +10,7 @@ use arrow_ipc::writer::StreamWriter;
 use bytes::Bytes;
 use eddyline_env::spawn;
 use eddyline_formats::json_rows::{self, JsonRows};
-use eddyline_session::{Account, Charge, Outcome, Session};
+use eddyline_session::{Account, Charge, Notice, Outcome, Session, Severity};
 use eddyline_types::{Epoch, Error, SqlState};
 use futures::StreamExt;
 use serde::Deserialize;
@@ -138,18 +138,30 @@ pub(crate) async fn result_json(outcome: Outcome, shape: Shape, max_bytes: usize
     if let Some(epoch) = epoch {
         out.extend_from_slice(format!(",\"epoch\":{epoch}").as_bytes());
     }
-    if !notices.is_empty() {
-        let notices: serde_json::Value = notices.iter().map(|n| json!({"code": n.sqlstate, "message": n.message})).collect();
-        out.extend_from_slice(format!(",\"notices\":{notices}").as_bytes());
-    }
+    out.extend_from_slice(notices_member(&notices).as_bytes());
     out.push(b'}');
     Ok(())
+}
+
+/// The member `notices` of a JSON answer, with its leading comma; empty if there are none.
+pub(crate) fn notices_member(notices: &[Notice]) -> String {
+    if notices.is_empty() {
+        return String::new();
+    }
+    let notices: serde_json::Value = notices.iter().map(|n| json!({"code": n.sqlstate, "message": n.message})).collect();
+    format!(",\"notices\":{notices}")
+}
+
+/// A message as a header's value. Names of relations may hold any character, so all but printable ASCII is percent-encoded.
+fn header_text(message: &str) -> String {
+    let is_plain = |byte: u8| (b' '..=b'~').contains(&byte) && byte != b'%';
+    message.bytes().map(|byte| if is_plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") }).collect()
 }
 
 /// A streamed answer. The first batch is awaited here, so that an early error has its status; a later one ends the answer: as a last line
 /// `{"error":..}` in NDJSON, by breaking off the connection in CSV and Arrow. The session lives as long as the rows.
 pub(crate) async fn stream(format: Format, outcome: Outcome, session: Session, slot: Slot) -> Result<Streamed, Failure> {
-    let Outcome { schema, mut rows, epoch, .. } = outcome;
+    let Outcome { schema, mut rows, epoch, notices, .. } = outcome;
     let schema = schema.unwrap_or_else(|| std::sync::Arc::new(arrow::datatypes::Schema::empty()));
     let first = rows.next().await.transpose()?;
     let (sender, parts) = mpsc::channel(PARTS);
@@ -164,13 +176,14 @@ pub(crate) async fn stream(format: Format, outcome: Outcome, session: Session, s
             let _ = sender.send(last).await;
         }
     });
-    Ok(Streamed { format, epoch, parts, task })
+    Ok(Streamed { format, epoch, notices, parts, task })
 }
 
 /// An answer whose rows are on their way.
 pub(crate) struct Streamed {
     format: Format,
     pub(crate) epoch: Option<Epoch>,
+    notices: Vec<Notice>,
     parts: mpsc::Receiver<Result<Bytes, Error>>,
     task: spawn::JoinHandle<()>,
 }
@@ -178,11 +191,14 @@ pub(crate) struct Streamed {
 impl Streamed {
     /// The response. When the client goes away, the query ends with it.
     pub(crate) fn response(self) -> HttpResponse {
-        let Streamed { format, epoch, parts, task } = self;
+        let Streamed { format, epoch, notices, parts, task } = self;
         let mut response = HttpResponse::Ok();
         response.content_type(format.content_type());
         if let Some(epoch) = epoch {
             response.insert_header(("x-epoch", epoch.to_string()));
+        }
+        for warning in notices.iter().filter(|notice| notice.severity == Severity::Warning) {
+            response.append_header(("x-warning", header_text(&warning.message)));
         }
         let guard = AbortOnDrop(task);
         response.streaming(futures::stream::unfold((parts, guard), |(mut parts, guard)| async move {

@@ -171,6 +171,7 @@ mod tests {
             function: None,
             index: None,
             subscription: None,
+            needs_migration: false,
         }
     }
 

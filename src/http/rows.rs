@@ -3,7 +3,7 @@
 use crate::app::App;
 use crate::description::StatementResult;
 use crate::failure::Failure;
-use crate::format::{Answer, Format, Shape, result_json, stream};
+use crate::format::{Answer, Format, Shape, notices_member, result_json, stream};
 use crate::objects::undefined;
 use crate::page::{Next, Page};
 use crate::query::{self, RelationName, ident};
@@ -164,7 +164,7 @@ pub(crate) async fn lookup(
             out.extend_from_slice(found.get(key).map_or(&b"null"[..], Vec::as_slice));
         }
         let epoch = outcome.epoch.map_or(String::new(), |e| format!(",\"epoch\":{e}"));
-        out.extend_from_slice(format!("]{epoch}}}").as_bytes());
+        out.extend_from_slice(format!("]{epoch}{}}}", notices_member(&outcome.notices)).as_bytes());
         Ok(out)
     });
     Ok(HttpResponse::Ok().content_type("application/json").body(answer.await?))
@@ -214,7 +214,7 @@ async fn find_all(app: &App, request: &HttpRequest, relation: Arc<Relation>, ask
             }
         }
         let epoch = found.epoch.map_or(String::new(), |e| format!(",\"epoch\":{e}"));
-        out.extend_from_slice(format!("]{epoch}}}").as_bytes());
+        out.extend_from_slice(format!("]{epoch}{}}}", notices_member(&found.notices)).as_bytes());
         Ok(out)
     });
     Ok(HttpResponse::Ok().content_type("application/json").body(answer.await?))
@@ -249,7 +249,13 @@ async fn find_one(
         let _slot = slot;
         let Some(found) = session.lookup(&relation, &key, &columns).await? else { return Ok(None) };
         let mut answer = Answer::new(session.account());
-        result_json(Outcome::batch(Tag::Rows("SELECT"), found.rows).at(found.epoch), Shape::Arrays, max_bytes, &mut answer).await?;
+        result_json(
+            Outcome::batch(Tag::Rows("SELECT"), found.rows).at(found.epoch).with_notices(found.notices),
+            Shape::Arrays,
+            max_bytes,
+            &mut answer,
+        )
+        .await?;
         Ok(Some((answer, found.epoch)))
     });
     Ok(answer.await?.map(|(answer, epoch)| {
@@ -390,6 +396,7 @@ pub(crate) mod tests {
             function: None,
             index: None,
             subscription: None,
+            needs_migration: false,
         }
     }
 

@@ -1,13 +1,15 @@
-//! What a local filesystem needs beyond a write: temporary names, and fsync of the directories that hold a new file.
+//! Durable writes to a local filesystem: a temporary file in [`TEMPORARY`], fsync, rename, fsync of the directory.
 //!
-//! opendal writes to a temporary name in the folder [`TEMPORARY`], fsyncs the file and renames it. The rename is
-//! durable only when the directory is fsynced too, and a new directory only when its parent is: this file does that.
+//! These do not go through opendal, whose writer calls fsync on the caller's thread and whose retry layer calls it again after a failure.
+//! Linux marks pages clean when their write fails, so a second fsync succeeds without the data. Here a failed file is discarded.
 
 use crate::failure::map_io;
 use crate::faults::Faults;
-use eddyline_env::{clock, spawn};
+use bytes::Bytes;
+use eddyline_env::{clock, random, simulation, spawn};
 use eddyline_types::{Error, Result};
 use std::collections::BTreeSet;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock};
 
@@ -52,19 +54,29 @@ impl Directory {
         self.root.join(name)
     }
 
-    /// Fsyncs the directory of an object, and those above it whose entry is new.
+    /// Writes and fsyncs a file and gives it its name. The name is durable after [`Directory::sync_parents`].
+    pub(crate) async fn write(&self, name: &str, bytes: Bytes) -> Result<()> {
+        let (path, temporary) = (self.path(name), self.root.join(format!("{TEMPORARY}{:016x}", random::next_u64())));
+        let written = spawn::blocking(move || {
+            write_and_rename(&temporary, &path, &bytes).map_err(|error| {
+                // Only space is at stake.
+                let _ = std::fs::remove_file(&temporary);
+                map_io("write", &path, error)
+            })
+        });
+        written.await.map_err(|e| Error::internal(format!("the task that writes object \"{name}\" ended: {e}")))?
+    }
+
+    /// Fsyncs the directory of an object, and the parent of each directory that may be new.
     pub(crate) async fn sync_parents(&self, name: &str) -> Result<()> {
         let mut directories = vec![];
-        let mut relative = Path::new(name);
-        while let Some(parent) = relative.parent() {
+        for parent in Path::new(name).ancestors().skip(1) {
             let absolute = self.root.join(parent);
-            // The object's own directory always (it has a new entry), those above until one is known.
-            let known = !directories.is_empty() && self.anchored.lock().unwrap_or_else(|e| e.into_inner()).contains(&absolute);
-            if known {
+            let is_anchored = self.anchored.lock().unwrap_or_else(|e| e.into_inner()).contains(&absolute);
+            directories.push(absolute);
+            if is_anchored {
                 break;
             }
-            directories.push(absolute);
-            relative = parent;
         }
         let directories = spawn::blocking(move || directories.iter().try_for_each(|d| sync(d)).map(|()| directories))
             .await
@@ -82,6 +94,18 @@ impl Directory {
     }
 }
 
+fn write_and_rename(temporary: &Path, path: &Path, bytes: &[u8]) -> std::io::Result<()> {
+    let mut file = std::fs::File::create_new(temporary)?;
+    simulation::fail("file.write").and_then(|()| file.write_all(bytes))?;
+    simulation::fail("file.fsync").and_then(|()| file.sync_all())?;
+    if let Some(parent) = path.parent().filter(|parent| !parent.is_dir()) {
+        std::fs::create_dir_all(parent)?;
+    }
+    simulation::fail("file.rename").and_then(|()| std::fs::rename(temporary, path))
+}
+
 fn sync(directory: &Path) -> Result<()> {
-    std::fs::File::open(directory).and_then(|d| d.sync_all()).map_err(|e| map_io("fsync directory", directory, e))
+    simulation::fail("directory.fsync")
+        .and_then(|()| std::fs::File::open(directory)?.sync_all())
+        .map_err(|e| map_io("fsync directory", directory, e))
 }

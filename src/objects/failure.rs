@@ -35,5 +35,6 @@ pub(crate) fn map_io(operation: &str, path: &std::path::Path, error: std::io::Er
         std::io::ErrorKind::PermissionDenied => SqlState::INSUFFICIENT_PRIVILEGE,
         _ => SqlState::IO_ERROR,
     };
-    Error::new(ErrorKind::Unavailable, state, format!("could not {operation} \"{}\": {error}", path.display()))
+    let made = Error::new(ErrorKind::Unavailable, state, format!("could not {operation} \"{}\": {error}", path.display()));
+    if state == SqlState::DISK_FULL { made.with_hint("Free space on the device that holds the object store.") } else { made }
 }

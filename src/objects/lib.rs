@@ -17,7 +17,7 @@ mod url;
 pub use url::{install_tls, url_options};
 
 use bytes::Bytes;
-use eddyline_env::failpoint;
+use eddyline_env::{failpoint, simulation};
 use eddyline_types::{Error, Result};
 use faults::{Fault, Faults, failed};
 use futures::FutureExt;
@@ -68,7 +68,7 @@ impl Objects {
     /// Writes a new object durably (on a filesystem: fsync of file and directory). Never overwrites: names are unique.
     pub async fn put(&self, name: &str, bytes: Bytes) -> Result<()> {
         let size = bytes.len() as u64;
-        let result = self.put_inner(name, bytes).await;
+        let result = request("write", name, self.put_inner(name, bytes).boxed()).await;
         observe("put", size, &result);
         result
     }
@@ -81,7 +81,11 @@ impl Objects {
             (Some(Fault::Cut), Some(faults)) => faults.spoil(Fault::Cut, bytes),
             _ => bytes,
         };
-        self.write(name, written).await.map_err(|e| failure::map("write", name, e))?;
+        match (&self.directory, &self.remote) {
+            (Some(directory), _) => directory.write(name, written).await?,
+            (None, Some(remote)) => self.upload(remote, name, written).await?,
+            (None, None) => drop(self.operator.write(name, written).await.map_err(|e| failure::map("write", name, e))?),
+        }
         if let (Some(faults), Some(_)) = (&self.faults, &self.directory) {
             faults.renamed(name);
         }
@@ -102,7 +106,7 @@ impl Objects {
         let wanted = range.end.saturating_sub(range.start);
         let result = match &self.remote {
             Some(remote) => remote.hedge.read(|| self.get_range_inner(name, range.clone()).boxed()).await,
-            None => self.get_range_inner(name, range).boxed().await,
+            None => request("read", name, self.get_range_inner(name, range).boxed()).await,
         };
         observe("get", wanted, &result);
         result
@@ -144,14 +148,18 @@ impl Objects {
             let fault = self.fault().await;
             let bytes = self.operator.read(name).await.map_err(|e| failure::map("read", name, e))?.to_bytes();
             self.spoil(fault, name, bytes)
-        }
-        .await;
+        };
+        let result = request("read", name, result.boxed()).await;
         observe("get", result.as_ref().map_or(0, |b| b.len() as u64), &result);
         result
     }
 
     /// Size and age of one object; `None` if it is not there.
     pub async fn stat(&self, name: &str) -> Result<Option<ObjectInfo>> {
+        request("stat", name, self.stat_inner(name).boxed()).await
+    }
+
+    async fn stat_inner(&self, name: &str) -> Result<Option<ObjectInfo>> {
         let result = match self.operator.stat(name).await {
             Ok(metadata) if metadata.is_file() => Ok(Some(info(name, &metadata))),
             Ok(_) => Ok(None),
@@ -164,7 +172,7 @@ impl Objects {
 
     /// All objects whose name starts with `prefix` (a folder with a trailing slash, or empty for all), recursively, by name.
     pub async fn list(&self, prefix: &str) -> Result<Vec<ObjectInfo>> {
-        let result = self.list_inner(prefix, true).await;
+        let result = request("list", prefix, self.list_inner(prefix, true).boxed()).await;
         observe("list", 0, &result);
         result
     }
@@ -184,7 +192,7 @@ impl Objects {
             // The filesystem's listing gives names only. An object may go away between the listing and this request.
             if entry.metadata().last_modified().is_some() {
                 found.push(info(entry.path(), entry.metadata()));
-            } else if let Some(object) = self.stat(entry.path()).await? {
+            } else if let Some(object) = self.stat_inner(entry.path()).await? {
                 found.push(object);
             }
         }
@@ -206,8 +214,8 @@ impl Objects {
             }
             self.operator.delete(name).await.map_err(|e| failure::map("delete", name, e))?;
             if fault.is_some() { Err(failed("deletion", name)) } else { Ok(()) }
-        }
-        .await;
+        };
+        let result = request("delete", name, result.boxed()).await;
         observe("delete", 0, &result);
         result
     }
@@ -223,15 +231,6 @@ impl Objects {
             return Err(Error::corruption("the object store does not give back what was put into it"));
         }
         Ok(())
-    }
-
-    /// What the store's clock says, milliseconds since the Unix epoch: ages of objects by the clock of a node may be wrong by hours.
-    pub async fn now_ms(&self) -> Result<u64> {
-        let name = format!("probe/{:016x}", eddyline_env::random::next_u64());
-        self.put(&name, Bytes::from_static(b"eddyline")).await?;
-        let info = self.stat(&name).await;
-        self.delete(&name).await?;
-        info?.map(|i| i.modified_ms).ok_or_else(|| Error::unavailable("the object store does not tell the time"))
     }
 
     async fn fault(&self) -> Option<Fault> {
@@ -257,6 +256,15 @@ impl Objects {
         }
         Ok(())
     }
+}
+
+/// In a simulation, a request and its reply may each be delayed or lost.
+async fn request<T>(operation: &str, name: &str, work: futures::future::BoxFuture<'_, Result<T>>) -> Result<T> {
+    let lost = |error| failure::map_io(operation, name.as_ref(), error);
+    simulation::disturb("store.request").await.map_err(lost)?;
+    let result = work.await;
+    simulation::disturb("store.reply").await.map_err(lost)?;
+    result
 }
 
 fn info(name: &str, metadata: &opendal::Metadata) -> ObjectInfo {

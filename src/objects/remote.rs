@@ -1,25 +1,47 @@
 //! Stores behind a network: large objects in parts, slow reads twice, a disk in front.
 
-use crate::Objects;
 use crate::disk_cache::{DiskCache, LEAST};
 use crate::hedge::Hedge;
+use crate::url::{TIMEOUT, with_retries};
+use crate::{Objects, failure};
 use bytes::Bytes;
 use eddyline_types::{Error, Result, SqlState};
 use futures::FutureExt;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
 
 /// Larger objects are written in parts of this size, so that a broken connection costs one part and not all.
 const PART: usize = 8 << 20;
 /// Parts of one object on their way.
 const PARTS: usize = 4;
+/// The bandwidth that the timeout of an upload assumes: 1 Mbit/s.
+const SLOW_BYTES_PER_SECOND: usize = 125_000;
+/// That timeout doubles at most so often.
+const MAX_DOUBLINGS: u32 = 6;
 
 /// See the module.
-#[derive(Default)]
 pub(crate) struct Remote {
     pub hedge: Hedge,
     cache: Option<DiskCache>,
+    /// Without timeout and retry: each upload adds its own.
+    operator: opendal::Operator,
+    /// Uploads that timed out. Each halves the assumed bandwidth, so uploads finish over slower links too.
+    timeouts: AtomicU32,
+}
+
+impl Remote {
+    pub(crate) fn new(operator: opendal::Operator, cache: Option<DiskCache>) -> Self {
+        Remote { hedge: Hedge::default(), cache, operator, timeouts: AtomicU32::new(0) }
+    }
+
+    /// The timeout of each request of an upload. Its parts share the link.
+    fn upload_timeout(&self, bytes: usize) -> Duration {
+        let seconds = (bytes.min(PART * PARTS) / SLOW_BYTES_PER_SECOND) as u64;
+        TIMEOUT + Duration::from_secs(seconds << self.timeouts.load(Ordering::Relaxed).min(MAX_DOUBLINGS))
+    }
 }
 
 impl Objects {
@@ -35,13 +57,13 @@ impl Objects {
         }
         let info = self.operator.info();
         let cache = DiskCache::open(folder, bytes, format!("{}{}", info.name(), info.root())).await?;
-        self.remote = Some(Arc::new(Remote { hedge: Hedge::default(), cache: Some(cache) }));
+        self.remote = self.remote.map(|remote| Arc::new(Remote::new(remote.operator.clone(), Some(cache))));
         Ok(self)
     }
 
     /// The same store without its disk cache.
     pub fn without_disk_cache(mut self) -> Self {
-        self.remote = self.remote.map(|_| Arc::default());
+        self.remote = self.remote.map(|remote| Arc::new(Remote::new(remote.operator.clone(), None)));
         self
     }
 
@@ -52,22 +74,48 @@ impl Objects {
         }
     }
 
-    pub(crate) async fn write(&self, name: &str, bytes: Bytes) -> opendal::Result<()> {
-        let Some(remote) = &self.remote else { return self.operator.write(name, bytes).await.map(drop) };
-        if bytes.len() <= PART {
-            self.operator.write(name, bytes.clone()).await?;
-        } else {
-            let mut writer = self.operator.writer_with(name).chunk(PART).concurrent(PARTS).await?;
-            let written = match writer.write(bytes.clone()).await {
-                Ok(()) => writer.close().await.map(drop),
-                failed => failed,
-            };
-            if let Err(error) = written {
-                // Otherwise the store keeps the parts, and their price. If it cannot be told now, the bucket's rules for old uploads do it.
-                writer.abort().await.ok();
-                return Err(error);
-            }
+    async fn upload_parts(&self, operator: &opendal::Operator, name: &str, bytes: &Bytes) -> Result<()> {
+        let failed = |error: opendal::Error| match error.kind() {
+            // NoSuchUpload: it was completed or has expired. Another upload can succeed.
+            opendal::ErrorKind::NotFound => Error::unavailable(format!("the multipart upload of object \"{name}\" no longer exists")),
+            _ => failure::map("write", name, error),
+        };
+        let mut writer = operator.writer_with(name).chunk(PART).concurrent(PARTS).await.map_err(failed)?;
+        let written = match writer.write(bytes.clone()).await {
+            Ok(()) => writer.close().await.map(drop),
+            failed => failed,
+        };
+        let Err(error) = written else { return Ok(()) };
+        // If the reply to CompleteMultipartUpload is lost, its retry fails although the object exists.
+        if self.holds(name, bytes).await {
+            return Ok(());
         }
+        // Otherwise the store keeps the parts, and their price. If it cannot be told now, the bucket's rules for old uploads do it.
+        writer.abort().await.ok();
+        Err(failed(error))
+    }
+
+    /// Whether an object has this size and this beginning. Only backups reuse names, and they begin with a checksum.
+    async fn holds(&self, name: &str, bytes: &Bytes) -> bool {
+        let head = bytes.slice(..bytes.len().min(4096));
+        matches!(self.stat(name).await, Ok(Some(info)) if info.size_bytes == bytes.len() as u64)
+            && self.get_range(name, 0..head.len() as u64).await.is_ok_and(|stored| stored == head)
+    }
+
+    pub(crate) async fn upload(&self, remote: &Remote, name: &str, bytes: Bytes) -> Result<()> {
+        let (timeout, start) = (remote.upload_timeout(bytes.len()), eddyline_env::clock::now());
+        let operator = with_retries(remote.operator.clone(), timeout);
+        let written = if bytes.len() <= PART {
+            operator.write(name, bytes.clone()).await.map(drop).map_err(|e| failure::map("write", name, e))
+        } else {
+            self.upload_parts(&operator, name, &bytes).await
+        };
+        match &written {
+            Err(_) if timeout > TIMEOUT && start.elapsed() >= timeout => drop(remote.timeouts.fetch_add(1, Ordering::Relaxed)),
+            Ok(()) if bytes.len() > PART && start.elapsed() < TIMEOUT => remote.timeouts.store(0, Ordering::Relaxed),
+            _ => {}
+        }
+        written?;
         if let Some(cache) = &remote.cache {
             cache.written(name, &bytes);
         }

@@ -1,6 +1,7 @@
 //! Which store a URL names, and the layers around its operator.
 
-use crate::durable::{Directory, TEMPORARY};
+use crate::durable::Directory;
+use crate::remote::Remote;
 use crate::{Objects, failure};
 use eddyline_types::{Error, Result, SqlState};
 use opendal::layers::{ConcurrentLimitLayer, RetryLayer, TimeoutLayer};
@@ -11,6 +12,8 @@ use std::time::Duration;
 
 /// Requests in flight per store. More only queue up in the device or run into the service's limits.
 const CONCURRENT_REQUESTS: usize = 64;
+/// For a request without a large body, and for each piece of a response.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Opens the store that a URL names.
 pub(crate) fn open(url: &str) -> Result<Objects> {
@@ -34,9 +37,7 @@ fn open_directory(path: &str) -> Result<Objects> {
     let root = std::path::absolute(path).map_err(|e| failure::map_io("resolve", path.as_ref(), e))?;
     let directory = Directory::create(&root)?;
     let text = root.to_str().ok_or_else(|| invalid("the object store's path is not valid UTF-8"))?;
-    let temporary = root.join(TEMPORARY);
-    let temporary = temporary.to_str().ok_or_else(|| invalid("the object store's path is not valid UTF-8"))?;
-    let builder = services::Fs::default().root(text).atomic_write_dir(temporary);
+    let builder = services::Fs::default().root(text);
     let operator = Operator::new(builder).map_err(|e| failure::map("open", text, e))?;
     Ok(Objects { operator: layered(operator), directory: Some(Arc::new(directory)), remote: None, label: "".into(), faults: None })
 }
@@ -86,21 +87,20 @@ fn open_s3(rest: &str) -> Result<Objects> {
             .with_hint("Known: region, endpoint, access_key_id, secret_access_key, session_token, anonymous, virtual_host_style."));
     }
     let operator = Operator::new(builder).map_err(|e| failure::map("open", bucket, e))?;
-    Ok(Objects { operator: layered(operator), directory: None, remote: Some(Arc::default()), label: bucket.into(), faults: None })
+    let operator = operator.layer(ConcurrentLimitLayer::new(CONCURRENT_REQUESTS));
+    let remote = Some(Arc::new(Remote::new(operator.clone(), None)));
+    Ok(Objects { operator: with_retries(operator, TIMEOUT), directory: None, remote, label: bucket.into(), faults: None })
 }
 
-/// Timeout inside retry: a request that hangs is given up and tried again. Retries end well before a checkpoint is called stuck.
 fn layered(operator: Operator) -> Operator {
-    operator
-        .layer(ConcurrentLimitLayer::new(CONCURRENT_REQUESTS))
-        .layer(TimeoutLayer::new().with_timeout(Duration::from_secs(20)).with_io_timeout(Duration::from_secs(20)))
-        .layer(
-            RetryLayer::new()
-                .with_max_times(4)
-                .with_min_delay(Duration::from_millis(50))
-                .with_max_delay(Duration::from_secs(5))
-                .with_jitter(),
-        )
+    with_retries(operator.layer(ConcurrentLimitLayer::new(CONCURRENT_REQUESTS)), TIMEOUT)
+}
+
+/// Timeout inside retry: a request that hangs is given up and tried again.
+pub(crate) fn with_retries(operator: Operator, timeout: Duration) -> Operator {
+    operator.layer(TimeoutLayer::new().with_timeout(timeout).with_io_timeout(timeout)).layer(
+        RetryLayer::new().with_max_times(4).with_min_delay(Duration::from_millis(50)).with_max_delay(Duration::from_secs(5)).with_jitter(),
+    )
 }
 
 /// opendal's HTTP transport is installed by whoever uses it, and asks for a process-wide TLS provider. A program that has one keeps it.

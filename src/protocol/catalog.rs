@@ -188,6 +188,7 @@ pub struct ConnectorSpec {
     /// The columns that the connector fills (row id and generated columns are not among them); of a sink, those that it takes.
     pub columns: Vec<ColumnDef>,
     /// Positions of the primary key among them; empty for sources and for tables without one.
+    #[serde(deserialize_with = "crate::codec::since::<2, _, _>")]
     pub key: Vec<usize>,
 }
 
@@ -411,6 +412,9 @@ pub struct Relation {
     /// What a subscription keeps.
     #[serde(deserialize_with = "crate::codec::since::<10, _, _>")]
     pub subscription: Option<Subscription>,
+    /// Release 7d7718c created it, and it still has that release's column types and plan.
+    #[serde(deserialize_with = "crate::codec_1::needs_migration", serialize_with = "crate::codec::added_in::<11, _, _>")]
+    pub needs_migration: bool,
 }
 
 impl Relation {
@@ -479,8 +483,10 @@ pub struct Catalog {
     /// Namespaces besides the system's.
     pub schemas: Vec<String>,
     /// By name.
+    #[serde(deserialize_with = "crate::codec::since::<2, _, _>")]
     pub secrets: BTreeMap<String, Secret>,
     /// By name.
+    #[serde(deserialize_with = "crate::codec::since::<2, _, _>")]
     pub connections: BTreeMap<String, Connection>,
     /// COMMENT ON, by relation and column (`None`: the relation itself).
     #[serde(deserialize_with = "crate::codec::since::<3, _, _>")]

@@ -1,22 +1,55 @@
 //! Bytes of the shared nouns, for the Raft log and snapshots: one version byte, then bincode.
 //!
 //! A struct may get a field: it says [`since`] which version it is there, and what was written before is read with the field's default.
+//! A value is written in the oldest version that can hold it (see [`added_in`]), so nodes of the previous release read everything until meta
+//! enables a newer version, which it does when every node's handshake has announced it.
 //!
 //! bincode 2 is no longer maintained: it is used in this one module only, so that it can be replaced by a version bump.
 
 use eddyline_types::{Error, Result};
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::cell::Cell;
 
-/// Version of all encodings of this module.
-const VERSION: u8 = 10;
-/// The oldest that is read.
-const OLDEST: u8 = 2;
+/// The newest version. All from 1 on are read.
+pub const VERSION: u8 = 11;
+/// The oldest that is written: that of the previous release.
+const BASELINE: u8 = 10;
+/// Part of every error about an unknown, higher format version.
+pub const NEWER: &str = "was written by a newer release of Eddyline";
 
 thread_local! {
     /// The version of what is being decoded: bincode does not tell a field whether it is there.
     static READING: Cell<u8> = const { Cell::new(VERSION) };
+    /// The version that is being written. A field that it cannot hold raises it.
+    static WRITING: Cell<u8> = const { Cell::new(VERSION) };
+}
+
+/// The version of what is being decoded.
+pub(crate) fn reading() -> u8 {
+    READING.get()
+}
+
+/// For `#[serde(serialize_with = "...")]`, beside [`since`]: the field needs version `FIRST` unless it has its default value.
+pub fn added_in<const FIRST: u8, T, S>(value: &T, serializer: S) -> std::result::Result<S::Ok, S::Error>
+where
+    T: Serialize + Default + PartialEq,
+    S: Serializer,
+{
+    if WRITING.get() < FIRST && *value == T::default() {
+        return serializer.serialize_unit();
+    }
+    WRITING.set(WRITING.get().max(FIRST));
+    value.serialize(serializer)
+}
+
+/// The error for a file that cannot be decoded: it is damaged, unless the reason says that it is [`NEWER`].
+pub fn unreadable(what: impl std::fmt::Display, reason: impl std::fmt::Display) -> Error {
+    let reason = reason.to_string();
+    if reason.contains(NEWER) {
+        return Error::corruption(format!("{what} cannot be read: {reason}")).with_hint("Run that release or a later one.");
+    }
+    Error::corruption(format!("{what} is damaged: {reason}"))
 }
 
 /// For `#[serde(deserialize_with = "...")]`: a field that was not there before version `FIRST`.
@@ -30,17 +63,24 @@ where
 
 /// Encodes a value.
 pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>> {
-    let mut bytes = vec![VERSION];
-    bincode::serde::encode_into_std_write(value, &mut bytes, bincode::config::standard())
-        .map_err(|e| Error::internal(format!("cannot encode: {e}")))?;
-    Ok(bytes)
+    WRITING.set(BASELINE);
+    loop {
+        let mut bytes = vec![WRITING.get()];
+        bincode::serde::encode_into_std_write(value, &mut bytes, bincode::config::standard())
+            .map_err(|e| Error::internal(format!("cannot encode: {e}")))?;
+        if bytes[0] == WRITING.get() {
+            return Ok(bytes);
+        }
+    }
 }
 
 /// Decodes a value; trailing bytes, an unknown version or malformed bytes are an error of kind `Corruption`.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
     let (version, rest) = bytes.split_first().ok_or_else(|| Error::corruption("empty record"))?;
-    if !(OLDEST..=VERSION).contains(version) {
-        return Err(Error::corruption(format!("record has version {version}, this program reads {OLDEST} to {VERSION}")));
+    match *version {
+        0 => return Err(Error::corruption("record has version 0")),
+        1..=VERSION => {}
+        _ => return Err(Error::corruption(format!("a record {NEWER} (codec version {version}; this release reads up to {VERSION})"))),
     }
     READING.set(*version);
     let decoded = bincode::serde::decode_from_slice(rest, bincode::config::standard());
@@ -79,6 +119,21 @@ mod tests {
         assert_eq!(now[1], Now { name: "b".into(), next: 8, length: None });
         let new = vec![Now { name: "c".into(), next: 9, length: Some(3) }];
         assert_eq!(decode::<Vec<Now>>(&encode(&new).expect("encodes")).expect("this version is read"), new);
-        assert!(decode::<Vec<Now>>(&[1, 0]).is_err());
+    }
+
+    #[test]
+    fn a_value_is_written_in_the_oldest_version_that_holds_it() {
+        let plain = crate::Version::default();
+        assert_eq!(encode(&plain).unwrap(), [10, 0, 0, 0, 0, 0], "as b363a0d writes it");
+        let both = vec![plain.clone(), plain.fenced(&crate::fence::Fence::default())];
+        let bytes = encode(&both).unwrap();
+        assert_eq!((bytes[0], decode::<Vec<crate::Version>>(&bytes).unwrap()), (11, both));
+    }
+
+    #[test]
+    fn a_higher_version_is_newer_and_not_damaged() {
+        let message = |bytes: &[u8]| unreadable("it", decode::<u8>(bytes).unwrap_err()).to_string();
+        assert!(message(&[VERSION + 1, 0]).contains("newer release") && !message(&[VERSION + 1, 0]).contains("damaged"));
+        assert!(message(&[0, 0]).contains("damaged"));
     }
 }

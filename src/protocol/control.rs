@@ -113,6 +113,32 @@ pub enum ExecutorEvent {
         /// The jobs whose sources have rows.
         job: JobId,
     },
+    /// An operator of a job that reads other jobs failed. Its shard still passes barriers, so the domain can continue without the job;
+    /// nothing that the job writes from now on may be committed. Sent before the next `Collected`. Needs codec version 11.
+    OperatorFailed {
+        /// The domain.
+        domain: DomainId,
+        /// Echo of the inject or build call.
+        attempt: u64,
+        /// The operator's job.
+        job: JobId,
+        /// Which operator, with a sample of its input.
+        operator: String,
+        /// What happened.
+        error: Error,
+    },
+}
+
+impl ExecutorEvent {
+    /// The event in a form that a leader with this codec version understands.
+    pub fn for_codec(self, version: u8) -> Self {
+        match self {
+            Self::OperatorFailed { domain, attempt, job, operator, error } if version < 11 => {
+                Self::Failed { domain, attempt, job, operator, error }
+            }
+            event => event,
+        }
+    }
 }
 
 /// The node's actors, as meta sees them.

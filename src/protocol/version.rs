@@ -1,5 +1,6 @@
 //! Versions: the immutable set of SSTs that committed epochs read.
 
+use crate::fence::Fence;
 use eddyline_types::{Epoch, TableId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -65,9 +66,48 @@ pub struct Version {
     /// The first epoch at which each table can be read, of those whose past is kept.
     #[serde(deserialize_with = "crate::codec::since::<5, _, _>")]
     pub history: BTreeMap<TableId, Epoch>,
+    /// Which files commits may still add.
+    #[serde(deserialize_with = "crate::codec::since::<11, _, _>", serialize_with = "crate::codec::added_in::<11, _, _>")]
+    pub fence: Fence,
+}
+
+impl SstInfo {
+    /// Disowns the rows of some tables; returns whether others are left.
+    fn exclude(&mut self, tables: &[TableId]) -> bool {
+        self.tables.retain(|part| !tables.contains(&part.table));
+        self.rows = self.tables.iter().map(|part| part.rows).sum();
+        self.tombstones = self.tombstones.min(self.rows);
+        !self.tables.is_empty()
+    }
+}
+
+impl VersionDelta {
+    /// Leaves the rows of some tables out of a checkpoint. They stay in its files, where no reader or compaction looks for them.
+    pub fn exclude(&mut self, tables: &[TableId]) {
+        self.history.retain(|(table, _)| !tables.contains(table));
+        self.added.retain_mut(|(_, file)| file.exclude(tables));
+    }
 }
 
 impl Version {
+    /// For migrations: the rows of a table are in these files from now on, and in no others.
+    pub fn replace_rows(&mut self, table: TableId, files: Vec<SstInfo>) {
+        self.id += 1;
+        self.levels.resize(self.levels.len().max(1), Vec::new());
+        self.levels.iter_mut().for_each(|level| level.retain_mut(|file| Arc::make_mut(file).exclude(&[table])));
+        self.levels[0].extend(files.into_iter().map(Arc::new));
+    }
+
+    /// The next version, in which the writers that `fence` closes are closed too.
+    pub fn fenced(&self, fence: &Fence) -> Version {
+        Version { id: self.id + 1, fence: self.fence.advanced(fence), ..self.clone() }
+    }
+
+    /// A new file of the delta that the fence does not admit: it may have been deleted. Files that only change their level are not new.
+    pub fn fenced_file<'d>(&self, delta: &'d VersionDelta) -> Option<&'d String> {
+        delta.added.iter().map(|(_, file)| &file.object).find(|object| !self.fence.admits(object) && !delta.removed.contains(object))
+    }
+
     /// The version after a delta. Files named in `removed` that are not there are an error of the caller (a compaction
     /// that lost a race): `None`, and nothing changes.
     pub fn apply(&self, delta: &VersionDelta) -> Option<Version> {

@@ -84,6 +84,10 @@ pub enum Ask {
         node: NodeId,
     },
     Recover,
+    /// Needs codec version 11.
+    AdvanceFence {
+        compactions_below: u64,
+    },
 }
 
 /// An answer.
@@ -109,6 +113,7 @@ impl Ask {
             | Ask::Flush
             | Ask::LeaseCompactor { .. }
             | Ask::Confirm
+            | Ask::AdvanceFence { .. }
             | Ask::Pause { .. }
             | Ask::Shutdown
             | Ask::Register { .. }
@@ -130,6 +135,7 @@ impl Ask {
             Ask::Catalog { change } => (Event::Catalog { ticket, change }, true),
             Ask::Compact { lease, delta } => (Event::Compact { ticket, lease, delta }, true),
             Ask::LeaseCompactor { node, lease } => (Event::LeaseCompactor { ticket, node, lease }, true),
+            Ask::AdvanceFence { compactions_below } => (Event::AdvanceFence { ticket, compactions_below }, true),
             Ask::Confirm => (Event::Confirm { ticket }, true),
             Ask::Join { jobs } => (Event::Join { ticket, jobs }, true),
             Ask::RequestCheckpoint { job } => (Event::RequestCheckpoint { job }, false),

@@ -5,8 +5,9 @@
 //! format that this program does not know is an error, never skipped: skipping would make replicas differ.
 
 use eddyline_protocol::catalog::CatalogChange;
+use eddyline_protocol::fence::Fence;
 use eddyline_protocol::node::NodeInfo;
-use eddyline_protocol::{FragmentGraph, JobStatus, Relation, VersionDelta, codec};
+use eddyline_protocol::{Catalog, FragmentGraph, JobStatus, Relation, Version, VersionDelta, codec};
 use eddyline_types::{DomainId, Epoch, Error, ErrorKind, JobId, NodeId, ObjectId, Result, SqlState};
 use prost::Message;
 use serde::{Deserialize, Serialize};
@@ -87,6 +88,21 @@ pub enum Change {
         /// Inclusive end of the range.
         upto: Epoch,
     },
+    /// Closes writers: their files can no longer be committed, and may be deleted.
+    AdvanceFence(Fence),
+    /// Every node reads this codec version: what needs it may be written from now on.
+    EnableCodec(u8),
+    /// Replaces what an earlier release stored, in one step, before the coordinator starts.
+    Migrate(Box<Migration>),
+}
+
+/// The parts of the state that a migration rewrites.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Migration {
+    /// What exists.
+    pub catalog: Catalog,
+    /// Files and committed epochs.
+    pub version: Version,
 }
 
 /// A relation to be created.
@@ -161,6 +177,7 @@ pub enum RefusalCode {
     Changed,
     Deposed,
     InvalidGrant,
+    Fenced,
 }
 
 impl Refusal {
@@ -180,7 +197,7 @@ impl Refusal {
             RefusalCode::UndefinedObject => Error::user(SqlState("42704"), &self.message),
             RefusalCode::NotReady => Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, &self.message),
             RefusalCode::Changed => Error::new(ErrorKind::Conflict, SqlState::SERIALIZATION_FAILURE, &self.message),
-            RefusalCode::Deposed => Error::unavailable(&self.message),
+            RefusalCode::Deposed | RefusalCode::Fenced => Error::unavailable(&self.message),
             RefusalCode::InvalidGrant => Error::user(SqlState("0LP01"), &self.message),
             RefusalCode::Stale | RefusalCode::BrokenGraph => Error::internal(&self.message),
         };
@@ -226,6 +243,9 @@ mod kind {
     pub const LEAD: u32 = 10;
     pub const REMOVE: u32 = 11;
     pub const RESTORE: u32 = 12;
+    pub const ADVANCE_FENCE: u32 = 13;
+    pub const ENABLE_CODEC: u32 = 14;
+    pub const MIGRATE: u32 = 15;
 }
 
 impl Command {
@@ -238,6 +258,9 @@ impl Command {
     /// Reads bytes of the log; anything unexpected is an error of kind `Corruption`.
     pub fn decode(bytes: &[u8]) -> Result<Self> {
         let envelope = Envelope::decode(bytes).map_err(|e| Error::corruption(format!("meta command cannot be decoded: {e}")))?;
+        if envelope.format > FORMAT {
+            return Err(Error::corruption(format!("a meta command {} (format {})", codec::NEWER, envelope.format)));
+        }
         if envelope.format != FORMAT {
             return Err(Error::corruption(format!("meta command has format {}, this program reads {FORMAT}", envelope.format)));
         }
@@ -258,6 +281,9 @@ fn encode_change(change: &Change) -> Result<Item> {
         Change::Found { cluster, key } => (kind::FOUND, codec::encode(&(cluster, key))?),
         Change::Remove { node } => (kind::REMOVE, codec::encode(node)?),
         Change::Restore { state, cluster, key } => (kind::RESTORE, codec::encode(&(state, cluster, key))?),
+        Change::AdvanceFence(fence) => (kind::ADVANCE_FENCE, codec::encode(fence)?),
+        Change::EnableCodec(version) => (kind::ENABLE_CODEC, codec::encode(version)?),
+        Change::Migrate(migration) => (kind::MIGRATE, codec::encode(migration)?),
         Change::Lead { node } => (kind::LEAD, codec::encode(node)?),
         Change::ReserveEpochs { upto } => (kind::RESERVE_EPOCHS, codec::encode(upto)?),
     };
@@ -289,10 +315,13 @@ fn decode_change(item: &Item) -> Result<Change> {
             let (state, cluster, key) = codec::decode(bytes)?;
             Change::Restore { state, cluster, key }
         }
+        kind::ADVANCE_FENCE => Change::AdvanceFence(codec::decode(bytes)?),
+        kind::ENABLE_CODEC => Change::EnableCodec(codec::decode(bytes)?),
+        kind::MIGRATE => Change::Migrate(codec::decode(bytes)?),
         kind::LEAD => Change::Lead { node: codec::decode(bytes)? },
         kind::RESERVE_EPOCHS => Change::ReserveEpochs { upto: codec::decode(bytes)? },
         other => {
-            return Err(Error::corruption(format!("meta command has kind {other}: it was written by a newer program")));
+            return Err(Error::corruption(format!("a meta command {} (kind {other})", codec::NEWER)));
         }
     })
 }
@@ -322,7 +351,7 @@ mod tests {
             assert!(Command::decode(bad).is_err(), "{bad:?}");
         }
         let newer = Envelope { format: FORMAT, term: 1, items: vec![Item { kind: 99, payload: vec![] }] }.encode_to_vec();
-        assert!(Command::decode(&newer).unwrap_err().message().contains("newer program"));
+        assert!(Command::decode(&newer).unwrap_err().message().contains("newer release"));
         let newer = Envelope { format: 2, term: 1, items: vec![] }.encode_to_vec();
         assert!(Command::decode(&newer).unwrap_err().message().contains("format 2"));
     }

@@ -4,7 +4,7 @@ use crate::ask::{Answer, Ask, INTERRUPTED};
 use crate::cluster::feed;
 use crate::cluster::leader::{Leader, follow_state};
 use crate::cluster::member::{Member, MemberService};
-use crate::command::{Change, Command, NewRelation, Outcome};
+use crate::command::{Change, Command, Migration, NewRelation, Outcome};
 use crate::coordinator::{Coordinator, CoordinatorConfig, Reply};
 use crate::driver::{Driver, OWN_NODE, Request, VersionSink, now};
 use crate::epochs;
@@ -16,7 +16,7 @@ use eddyline_env::{clock, spawn};
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::control::{Executor, ExecutorEvent};
 use eddyline_protocol::node::{NodeInfo, Role};
-use eddyline_protocol::{Catalog, FragmentGraph, Frontiers, Relation, Version, VersionDelta};
+use eddyline_protocol::{Catalog, FragmentGraph, Frontiers, Relation, Version, VersionDelta, codec};
 use eddyline_rpc::Transport;
 use eddyline_types::{Epoch, Error, ErrorKind, JobId, NodeId, ObjectId, Result, SqlState};
 use futures::stream::FuturesUnordered;
@@ -175,16 +175,34 @@ impl Meta {
 
     /// Gives a new cluster its identity, and the key of its secrets. Only its first member may, when it leads.
     pub async fn found(&self, cluster: u64, key: Vec<u8>) -> Result<()> {
-        let raft = self.inner.raft.as_ref().ok_or_else(|| Error::internal("only a member founds a cluster"))?;
-        let term = raft.await_leadership().await?;
-        raft.write(&Command { term, changes: vec![Change::Found { cluster, key }] }).await.map(drop)
+        // Founding is repeated if the node restarts before it has applied its log.
+        self.write_at_start(Change::Found { cluster, key }).await.or_else(|e| if self.cluster() == cluster { Ok(()) } else { Err(e) })
     }
 
-    /// As [`Meta::found`], with the state of a backup.
-    pub async fn restore(&self, state: Vec<u8>, cluster: u64, key: Vec<u8>) -> Result<()> {
-        let raft = self.inner.raft.as_ref().ok_or_else(|| Error::internal("only a member founds a cluster"))?;
+    /// As [`Meta::found`], with the state of a backup. Version ids and [`Meta::leads`] continue from the given numbers or above.
+    pub async fn restore(&self, state: &[u8], first_version: u64, first_lead: u64, cluster: u64, key: Vec<u8>) -> Result<()> {
+        let mut state = MetaState::decode(state).map_err(|e| codec::unreadable("the backup", e))?;
+        Arc::make_mut(&mut state.version).id = state.version.id.max(first_version);
+        state.leads = state.leads.max(first_lead);
+        self.write_at_start(Change::Restore { state: state.encode()?, cluster, key }).await
+    }
+
+    /// The state to be migrated, if release 7d7718c wrote it.
+    pub fn unmigrated(&self) -> Option<Migration> {
+        let state = Some(self.state()).filter(|state| state.catalog.relations.values().any(|r| r.needs_migration))?;
+        Some(Migration { catalog: Catalog::clone(&state.catalog), version: Version::clone(&state.version) })
+    }
+
+    /// Commits the migrated state. To be called before [`Meta::start`].
+    pub async fn migrate(&self, migration: Migration) -> Result<()> {
+        self.write_at_start(Change::Migrate(Box::new(migration))).await
+    }
+
+    /// Writes a change while no coordinator runs.
+    async fn write_at_start(&self, change: Change) -> Result<()> {
+        let raft = self.inner.raft.as_ref().ok_or_else(|| Error::internal("only a member writes the meta log"))?;
         let term = raft.await_leadership().await?;
-        let outcomes = raft.write(&Command { term, changes: vec![Change::Restore { state, cluster, key }] }).await?;
+        let outcomes = raft.write(&Command { term, changes: vec![change] }).await?;
         match outcomes.first() {
             Some(Outcome::Refused(refusal)) => Err(refusal.to_error()),
             _ => Ok(()),
@@ -198,10 +216,10 @@ impl Meta {
         Ok((state.version.clone(), state.encode()?))
     }
 
-    /// Waits until something of the replicated state is known here.
+    /// Waits until the cluster's identity is known here.
     pub async fn wait_known(&self, wait: Duration) -> Result<()> {
         let mut state = self.inner.state.clone();
-        let known = clock::timeout(wait, async move { state.wait_for(|s| s.commands > 0).await.is_ok() }).await;
+        let known = clock::timeout(wait, async move { state.wait_for(|s| s.cluster != 0).await.is_ok() }).await;
         if known == Some(true) { Ok(()) } else { Err(Error::unavailable("no meta node was reached in time")) }
     }
 
@@ -287,6 +305,9 @@ impl Meta {
         let requests = self.inner.unstarted.lock().take().ok_or_else(|| Error::internal("meta was started twice"))?;
         let raft = self.inner.raft.clone().ok_or_else(|| Error::internal("only a member decides"))?;
         let term = raft.await_leadership().await?;
+        if self.state().codec < codec::VERSION {
+            self.write_at_start(Change::EnableCodec(codec::VERSION)).await?;
+        }
         let state = self.state();
         // Readers may scan the tables of jobs that do not run.
         for table in state.catalog.jobs.values().flat_map(|j| &j.graph.tables) {
@@ -417,12 +438,25 @@ impl Meta {
         self.ask(Ask::Recover, Some(SHORT)).await.map(drop)
     }
 
-    /// Commits a compaction made under a lease (0: nobody else compacts); false: an input or the lease is gone, the outputs are garbage.
+    /// Commits a compaction made under a lease (0: nobody else compacts); false: it was rejected. After an error it may still be committed.
     pub async fn commit_compaction(&self, lease: u64, delta: VersionDelta) -> Result<bool> {
         match self.ask(Ask::Compact { lease, delta }, Some(SHORT)).await? {
             Reply::Compacted(won) => Ok(won),
             _ => Err(wrong_answer()),
         }
+    }
+
+    /// Closes all checkpoints that are not in flight, and compactions of versions below an id. Waits as long as the log takes.
+    pub async fn advance_fence(&self, compactions_below: u64) -> Result<()> {
+        if self.state().codec < 11 {
+            return Err(Error::unavailable("files are kept until every node in eddy_catalog.nodes is upgraded or removed"));
+        }
+        self.ask(Ask::AdvanceFence { compactions_below }, None).await.map(drop)
+    }
+
+    /// As [`Meta::confirm`], for as long as the log takes.
+    pub async fn settle(&self) -> Result<()> {
+        self.ask(Ask::Confirm, None).await.map(drop)
     }
 
     /// Asks for the right to compact, or to keep it; 0: another node has it.
@@ -507,10 +541,11 @@ impl Meta {
     /// Waits until meta can decide nothing any more because its log cannot be written: the process should end. Normally never returns.
     pub async fn wait_halted(&self) -> Error {
         let mut halted = self.inner.halted.subscribe();
-        match halted.wait_for(Option::is_some).await {
-            Ok(error) => error.clone().unwrap_or_else(stopped),
-            // The sender lives in `inner`, as long as we do.
-            Err(_) => stopped(),
+        let Some(raft) = &self.inner.raft else { return std::future::pending().await };
+        tokio::select! {
+            biased;
+            error = halted.wait_for(Option::is_some) => error.ok().and_then(|error| error.clone()).unwrap_or_else(stopped),
+            error = raft.wait_stopped() => error,
         }
     }
 
@@ -564,7 +599,7 @@ impl Meta {
         };
         let result = match wait {
             Some(wait) => clock::timeout(wait, work).await.unwrap_or_else(|| Err(late(wait))),
-            // Only CREATE: its backfill takes as long as the data need.
+            // A backfill takes as long as the data need, and background work waits for a slow log.
             None => work.await,
         };
         // There is no other node to be asked.

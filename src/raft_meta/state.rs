@@ -57,6 +57,9 @@ pub struct MetaState {
     /// The last number that a node was given.
     #[serde(deserialize_with = "codec::since::<6, _, _>")]
     pub last_node: u32,
+    /// The newest codec version that every node is known to read; 0: nodes of release b363a0d may take part.
+    #[serde(deserialize_with = "codec::since::<11, _, _>", serialize_with = "codec::added_in::<11, _, _>")]
+    pub codec: u8,
 }
 
 /// Generations of a job that are remembered. Who waits for an epoch gives up long before so many are over.
@@ -92,6 +95,7 @@ impl Default for MetaState {
             key: Vec::new(),
             nodes: BTreeMap::new(),
             last_node: 0,
+            codec: 0,
         }
     }
 }
@@ -128,6 +132,18 @@ impl MetaState {
             Change::DropRelations { ids } => self.drop_relations(ids),
             Change::CommitEpoch(commit) => self.commit_epoch(commit),
             Change::CommitCompaction { delta } => self.commit_compaction(delta),
+            Change::AdvanceFence(fence) => {
+                self.version = Arc::new(self.version.fenced(fence));
+                Ok(Outcome::Done)
+            }
+            Change::EnableCodec(version) => {
+                self.codec = self.codec.max(*version);
+                Ok(Outcome::Done)
+            }
+            Change::Migrate(new) => {
+                (self.catalog, self.version) = (Arc::new(new.catalog.clone()), Arc::new(new.version.clone()));
+                Ok(Outcome::Done)
+            }
             Change::Catalog(change) => self.change_objects(change),
             Change::Register { node, info } => self.register(*node, info),
             Change::Restore { state, cluster, key } => self.restore(state, *cluster, key),
@@ -311,7 +327,16 @@ impl MetaState {
         Ok(Outcome::Done)
     }
 
+    /// Rejects a commit that names a file which garbage collection may have deleted.
+    fn check_fence(&self, delta: &VersionDelta) -> Result<(), Refusal> {
+        match self.version.fenced_file(delta) {
+            Some(file) => Err(Refusal::new(RefusalCode::Fenced, format!("the commit is too late: {file} was released for deletion"))),
+            None => Ok(()),
+        }
+    }
+
     fn commit_epoch(&mut self, commit: &EpochCommit) -> Result<Outcome, Refusal> {
+        self.check_fence(&commit.delta)?;
         let live = self.live_tables();
         let mut delta = commit.delta.clone();
         // Jobs may have been dropped while their last checkpoint was on its way.
@@ -348,6 +373,7 @@ impl MetaState {
     }
 
     fn commit_compaction(&mut self, delta: &VersionDelta) -> Result<Outcome, Refusal> {
+        self.check_fence(delta)?;
         let live = self.live_tables();
         let mut delta = delta.clone();
         delta.committed.clear();

@@ -44,6 +44,11 @@ pub const SILENCE: Duration = Duration::from_secs(2);
 /// Calls and streams run concurrently and in no order. A handler that takes long is its own problem: the caller has a deadline.
 #[async_trait]
 pub trait Handler: Send + Sync + 'static {
+    /// Called after the handshake; an error ends the connection.
+    fn admit(&self, _other: &Hello) -> Result<()> {
+        Ok(())
+    }
+
     /// Answers a call.
     async fn call(&self, method: u32, payload: Bytes) -> Result<Bytes>;
 
@@ -90,6 +95,7 @@ impl Connection {
         T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let (framed, other) = greet(socket, own, HANDSHAKE_TIMEOUT).await?;
+        handler.admit(&other)?;
         let (sink, source) = framed.split();
         let (out, queue) = mpsc::channel(QUEUE);
         let table = Table { next: if connected { 1 } else { 2 }, ..Table::default() };
@@ -162,7 +168,7 @@ impl Connection {
         frame.method = method;
         let sent = clock::timeout(wait, self.inner.out.send(frame)).await;
         sent.ok_or_else(|| Error::unavailable("a node takes no more frames"))?.map_err(|_| gone())?;
-        Ok(Stream { id, shared, out: self.inner.out.clone(), inbox, closed: false })
+        Ok(Stream { id, shared, out: self.inner.out.clone(), inbox, closed: false, codec: self.inner.other.common_codec() })
     }
 
     /// Ends it; everybody who waits gets an error.
@@ -363,7 +369,7 @@ impl Connection {
                 return Err(protocol_error("a stream number twice"));
             }
         }
-        let mut stream = Stream { id, shared, out: self.inner.out.clone(), inbox, closed: false };
+        let mut stream = Stream { id, shared, out: self.inner.out.clone(), inbox, closed: false, codec: self.inner.other.common_codec() };
         let this = self.clone();
         spawn::task("rpc-stream", async move {
             match this.inner.handler.stream(frame.method, frame.payload, &mut stream).await {

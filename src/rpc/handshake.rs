@@ -15,6 +15,10 @@ use tokio_util::codec::{Framed, LengthDelimitedCodec};
 pub const PROTOCOL_VERSION: u32 = 1;
 /// The oldest version that is understood: that of the release before this one.
 pub const OLDEST_VERSION: u32 = 1;
+/// The newest version of the payload codec that this program reads.
+pub const CODEC_VERSION: u8 = 11;
+/// What release b363a0d reads. Its handshake names no codec version.
+const UNANNOUNCED_CODEC: u8 = 10;
 const MAGIC: u32 = 0xEDD1_11E5;
 /// Longest wait for the other side's first frame.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -40,12 +44,28 @@ pub struct Hello {
     /// The oldest version that the node understands.
     #[prost(uint32, tag = "6")]
     oldest: u32,
+    /// The newest codec version that the node reads.
+    #[prost(uint32, optional, tag = "7")]
+    pub codec: Option<u32>,
 }
 
 impl Hello {
     /// This program's introduction.
     pub fn new(cluster: impl Into<String>, node: u64) -> Self {
-        Hello { magic: MAGIC, version: PROTOCOL_VERSION, cluster: cluster.into(), node, wanted: 0, oldest: OLDEST_VERSION }
+        Hello {
+            magic: MAGIC,
+            version: PROTOCOL_VERSION,
+            cluster: cluster.into(),
+            node,
+            wanted: 0,
+            oldest: OLDEST_VERSION,
+            codec: Some(CODEC_VERSION.into()),
+        }
+    }
+
+    /// The newest codec version that both this program and the introduced node read.
+    pub fn common_codec(&self) -> u8 {
+        self.codec.map_or(UNANNOUNCED_CODEC, |codec| codec.min(CODEC_VERSION.into()) as u8)
     }
 
     /// The same to one node and no other.

@@ -21,7 +21,7 @@ mod tls_test;
 pub mod transport;
 
 pub use connection::{Connection, Handler};
-pub use handshake::{Hello, Local};
+pub use handshake::{CODEC_VERSION, Hello, Local};
 pub use peer::Peer;
 pub use server::Server;
 pub use stream::{Receiving, Sending, Stream};

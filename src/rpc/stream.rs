@@ -53,6 +53,8 @@ pub struct Stream {
     /// Credited: the other side cannot put more into it than the window.
     pub(crate) inbox: mpsc::UnboundedReceiver<Result<Bytes>>,
     pub(crate) closed: bool,
+    /// The codec version that the connection's handshake negotiated.
+    pub codec: u8,
 }
 
 /// The sending direction of a stream.

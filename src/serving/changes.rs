@@ -279,6 +279,7 @@ mod tests {
             function: None,
             index: None,
             subscription: None,
+            needs_migration: false,
         };
         let key = vec![KeyColumn::ascending(key)];
         (Arc::new(relation), TableDesc { id: TableId(1), job: JobId(1), name: "t".into(), schema, key, distribution: 1 })

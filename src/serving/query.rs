@@ -155,6 +155,30 @@ fn without_coalesce(plan: LogicalPlan) -> datafusion::common::Result<LogicalPlan
     Ok(done?.data)
 }
 
+/// Whether planning or running a plan may overflow an ordinary query thread's stack. Sizes count, not depths: the optimizer turns
+/// balanced conjunctions into chains and merges the expressions of stacked nodes.
+fn is_deep(plan: &LogicalPlan) -> bool {
+    use datafusion::common::tree_node::TreeNodeRecursion::{Continue, Stop};
+    const LIMIT: usize = 600;
+    const NODE_WEIGHT: usize = 6;
+    let mut weight = 0;
+    let walked = plan.apply_with_subqueries(|node| {
+        let mut largest = 0;
+        node.apply_expressions(|expr| {
+            let mut size = 0;
+            let end = expr.for_each(|_| {
+                size += 1;
+                Ok(if size > LIMIT { Stop } else { Continue })
+            });
+            largest = largest.max(size);
+            end
+        })?;
+        weight += NODE_WEIGHT + largest;
+        Ok(if weight > LIMIT { Stop } else { Continue })
+    });
+    walked.is_err() || weight > LIMIT
+}
+
 /// Batches that a query may be ahead of who reads them.
 const BATCHES_AHEAD: usize = 2;
 
@@ -167,7 +191,8 @@ pub async fn run(states: &States, point: &ReadPoint, run: QueryRun<'_>) -> Resul
     let (planned, started) = oneshot::channel();
     let (sender, receiver) = mpsc::channel(BATCHES_AHEAD);
     let (cancel, profile) = (run.cancel.clone(), run.profile.cloned());
-    let task = spawn::query(async move {
+    let start = if is_deep(&plan) { spawn::deep_query } else { spawn::query };
+    let task = start(async move {
         let planning = async {
             let plan = guard_plan(state.optimize(&plan)?)?;
             let physical = state.query_planner().create_physical_plan(&plan, &state).await?;

@@ -90,6 +90,7 @@ fn relation(id: u32, name: &str, kind: RelationKind, keyed: bool) -> (Relation, 
         function: None,
         index: None,
         subscription: None,
+        needs_migration: false,
     };
     (relation, desc)
 }

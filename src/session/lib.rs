@@ -29,6 +29,7 @@ mod testing;
 pub mod tls;
 mod tokens;
 pub mod transaction;
+mod upgrade;
 pub mod variables;
 
 pub use budget::{Account, Budget, Charge};
@@ -36,6 +37,7 @@ pub use coordinator::Coordinator;
 pub use eddyline_serving::feed::{From as FeedFrom, News, Part};
 pub use eddyline_serving::system::SystemState;
 pub use eddyline_sql::statement::{CopyIn, CopyOptions};
+pub use eddyline_sql::upgrade::migrated_catalog;
 pub use eddyline_sql::without_secrets;
 pub use feeds::Feed;
 pub use frontend::{DATABASE, Frontend, FrontendParts, Limits, Protocol, SessionInfo, SessionOptions};

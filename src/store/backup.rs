@@ -1,18 +1,22 @@
 //! Backups: what meta knows at one moment, kept beside the files that it names. Nothing is copied; the files are only not deleted as long as the backup exists.
 
-use crate::sst::write::FOLDER as FILES;
 use crate::store::{Inner, Store};
 use bytes::{BufMut, BytesMut};
 use eddyline_objects::Objects;
+use eddyline_protocol::fence::{FileWriter, SST_FOLDER};
 use eddyline_protocol::{Version, codec};
 use eddyline_types::{Error, Result, SqlState};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 const FOLDER: &str = "backups/";
 /// For [`read`]: the newest one.
 pub const LATEST: &str = "latest";
+
+/// How often a backup starts again because garbage collection ran meanwhile.
+const ATTEMPTS: usize = 5;
 
 /// One backup.
 #[derive(Serialize, Deserialize)]
@@ -45,7 +49,7 @@ async fn load(objects: &Objects, object: &str) -> Result<Backup> {
     if crc32fast::hash(body) != u32::from_le_bytes(*sum) {
         return Err(damaged());
     }
-    codec::decode(body)
+    codec::decode(body).map_err(|error| codec::unreadable(object, error))
 }
 
 /// Reads a backup, or the [`LATEST`].
@@ -63,10 +67,41 @@ pub async fn read(objects: &Objects, name: &str) -> Result<Backup> {
     load(objects, &found.name).await
 }
 
+/// Checks that all files of a backup exist. Returns the version id to continue from, which is above that of every compaction in the store:
+/// the fence could not close the writers of a predecessor's files otherwise.
+pub async fn check_restorable(objects: &Objects, backup: &Backup) -> Result<u64> {
+    let listed: BTreeSet<String> = objects.list(SST_FOLDER).await?.into_iter().map(|o| o.name).collect();
+    if let Some(missing) = backup.objects.difference(&listed).next() {
+        return Err(Error::corruption(format!("the backup is incomplete: {missing} does not exist")));
+    }
+    let base = |name: &String| if let Some(FileWriter::Compaction(version)) = FileWriter::of(name) { version } else { 0 };
+    Ok(listed.iter().map(base).max().unwrap_or(0).saturating_add(1))
+}
+
 impl Store {
     /// Keeps a snapshot of meta's state and the files that its version names. An existing backup of the name is replaced.
-    pub async fn back_up(&self, name: &str, version: &Version, state: Vec<u8>) -> Result<Backup> {
+    /// `snapshot` returns the version and the state, with all that was decided before the call.
+    pub async fn back_up<F>(&self, name: &str, snapshot: impl Fn() -> F) -> Result<Backup>
+    where
+        F: Future<Output = Result<(Arc<Version>, Vec<u8>)>>,
+    {
         let object = object(name)?;
+        let mut next = snapshot().await?;
+        for _ in 0..ATTEMPTS {
+            let (version, state) = next;
+            let backup = self.put_backup(&object, &version, state).await?;
+            next = snapshot().await?;
+            // Garbage collection advances the fence between selecting files and reading the backups.
+            let live: BTreeSet<String> = next.0.files().map(|f| f.object.clone()).collect();
+            if next.0.fence.advances == version.fence.advances || backup.objects.is_subset(&live) {
+                return Ok(backup);
+            }
+        }
+        self.inner.objects.delete(&object).await?;
+        Err(Error::unavailable("garbage collection ran during each attempt to write the backup").with_hint("Run it again."))
+    }
+
+    async fn put_backup(&self, object: &str, version: &Version, state: Vec<u8>) -> Result<Backup> {
         let backup = Backup {
             objects: version.files().map(|f| f.object.clone()).collect(),
             bytes: version.files().map(|f| f.size_bytes).sum(),
@@ -76,14 +111,7 @@ impl Store {
         let mut bytes = BytesMut::with_capacity(body.len() + 4);
         bytes.put_u32_le(crc32fast::hash(&body));
         bytes.put_slice(&body);
-        let objects = &self.inner.objects;
-        objects.put(&object, bytes.freeze()).await?;
-        // Whoever deletes files knows the backup from now on; one that has just done so may not have.
-        let listed: BTreeSet<String> = objects.list(FILES).await?.into_iter().map(|o| o.name).collect();
-        if let Some(missing) = backup.objects.difference(&listed).next() {
-            objects.delete(&object).await?;
-            return Err(Error::unavailable(format!("{missing} was deleted while the backup was made")).with_hint("Run it again."));
-        }
+        self.inner.objects.put(object, bytes.freeze()).await?;
         Ok(backup)
     }
 
@@ -103,8 +131,8 @@ pub(crate) async fn needed(inner: &Inner) -> Result<BTreeSet<String>> {
     let mut known = std::mem::take(&mut *inner.backups.0.lock());
     let mut all = BTreeMap::new();
     for object in listed {
-        // A name may be used again.
-        let key = format!("{} {}", object.name, object.modified_ms);
+        // A name may be used again; the checksum tells the contents apart.
+        let key = format!("{} {:x}", object.name, inner.objects.get_range(&object.name, 0..4).await?);
         let files = match known.remove(&key) {
             Some(files) => files,
             None => load(&inner.objects, &object.name).await.map_err(|e| e.context("garbage is kept"))?.objects,

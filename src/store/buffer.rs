@@ -165,6 +165,11 @@ impl SharedBuffer {
             progress.uploaded = progress.committed;
             progress.sealed = progress.committed;
         }
+        self.release(table);
+    }
+
+    /// Frees a table's buffered rows. Uploads in flight stay valid for their other tables.
+    pub(crate) fn release(&mut self, table: TableId) {
         if self.buffers.contains_key(&table)
             && let Some(buffer) = Arc::make_mut(&mut self.buffers).remove(&table)
         {

@@ -10,12 +10,13 @@ use crate::merge::MergeOptions;
 use crate::picker::Task;
 use crate::source::{FileChain, MergeReader, Source};
 use crate::sst::read::SstFile;
-use crate::sst::write::{SstBuilder, object_name};
+use crate::sst::write::SstBuilder;
 use crate::store::Inner;
 use crate::upload::Sizes;
 use arrow::datatypes::SchemaRef;
 use bytes::Bytes;
 use eddyline_env::clock;
+use eddyline_protocol::fence::FileWriter;
 use eddyline_protocol::{SstInfo, VersionDelta};
 use eddyline_types::{Epoch, Error, Result, TableId};
 use std::collections::{BTreeMap, VecDeque};
@@ -44,16 +45,20 @@ pub(crate) async fn run(inner: &Inner, levels: Arc<Levels>, task: Task) -> Resul
     delta.history = history.iter().map(|(table, first)| (*table, *first)).collect();
     delta.added.extend(task.moved.iter().map(|f| (task.level, f.as_ref().clone())));
     if !task.merged.is_empty() {
-        let inputs: Vec<String> = task.merged.iter().flatten().map(|f| f.object.clone()).collect();
+        let writer = FileWriter::Compaction(levels.version.id);
         let (sizes, closing, hurry) = (inner.sizes(), inner.closing.clone(), inner.compactions.all_wanted());
         let first_keys = inner.history.first_keys();
         let files = inner
-            .put_files(inputs, move |files| async move {
-                {
-                    let merge = Merge::new(&levels, task, history, sizes, hurry, closing)?;
-                    Merge { first_keys, ..merge }.run(&files).await
-                }
-            })
+            .put_files(
+                writer,
+                |_, _| None,
+                move |files| async move {
+                    {
+                        let merge = Merge::new(&levels, task, history, sizes, hurry, closing)?;
+                        Merge { first_keys, ..merge }.run(&files).await
+                    }
+                },
+            )
             .await?;
         let (output, duration) = (Size::of(&files), clock::now().duration_since(start));
         metrics::counter!("eddyline_store_compaction_read_bytes_total").increment(input.bytes);
@@ -256,9 +261,9 @@ impl Output<'_> {
     }
 }
 
-/// Hands a finished file over. Waits while earlier ones are still being put: so few are in memory at once.
+/// Hands a finished file over, to be named and put. Waits while earlier ones are still being put: so few are in memory at once.
 async fn send(builder: SstBuilder, files: &mpsc::Sender<(Bytes, SstInfo)>) -> Result<()> {
-    if let Some(file) = builder.finish(object_name())? {
+    if let Some(file) = builder.finish(String::new())? {
         // A receiver that is gone has failed already and says why.
         let _ = files.send(file).await;
     }

@@ -1,75 +1,84 @@
-//! Deleting objects that nothing can name any more.
+//! Garbage collection: deleting files that no commit can name any more.
 //!
-//! Proof, not bookkeeping: list the folder, subtract what the current version, versions that readers hold, and running or uncommitted tasks
-//! name, and leave what is young. The names are collected before and after the listing: what was put in between is young, what was committed in between was pending before.
+//! A file is *dead* if a replicated version lacks it and that version's fence has closed its writer. Death is permanent, so any step here
+//! may be delayed without bound. The order of the steps matters:
 //!
-//! Other nodes may write and read the same store. What they have put and not committed is young, by the store's own clock; what they may still read was in a
-//! version not long ago; and before anything is deleted the caller makes sure that this node knows every commit that was under way during the listing.
+//! 1. List the files. Have meta advance the fence, and select the dead ones that no reader of this process has pinned.
+//! 2. Advance the fence again, then read the backups. A backup that is written too late to be seen here notices that advance.
+//! 3. Verify that the store is still ours. A successor then takes over after the listing, and from a backup that step 2 covers.
+//! 4. Delete.
 
 use crate::backup;
-use crate::sst::write::{FOLDER, object_time_ms};
 use crate::store::Inner;
 use eddyline_env::clock;
-use eddyline_protocol::Version;
+use eddyline_protocol::fence::SST_FOLDER;
 use eddyline_types::Result;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Deletes at most so many objects in one call: the next goes on.
 pub const GARBAGE_AT_ONCE: usize = 10_000;
 
-/// See the module. Returns how many were deleted.
-pub(crate) async fn collect(inner: &Inner, confirm: impl Future<Output = Result<()>>) -> Result<usize> {
-    let age_ms = inner.config.garbage_age_ms;
-    // This node does not know what left the version before it started.
-    if inner.config.is_shared && inner.opened.elapsed() < Duration::from_millis(age_ms) {
+/// Decides what garbage collection may delete.
+///
+/// # Contract
+/// An error, including a timeout, means that the outcome is unknown. Nothing is deleted then.
+pub trait DeletionAuthority: Send + Sync {
+    /// Durably closes all checkpoints that are not in flight, and compactions of versions below the given id. Returns when the version
+    /// that records it is installed in this store.
+    fn advance_fence(&self, compactions_below: u64) -> BoxFuture<'_, Result<()>>;
+
+    /// Succeeds only if, at some moment during the call, no other server had taken over the object store.
+    fn verify_ownership(&self) -> BoxFuture<'_, Result<()>>;
+}
+
+/// See the module. Returns how many files were deleted.
+pub(crate) async fn collect(inner: &Inner, authority: &dyn DeletionAuthority) -> Result<usize> {
+    let advance_fence = || authority.advance_fence(inner.pending.oldest_base(&inner.levels().version));
+    let mut files: BTreeSet<String> = inner.objects.list(SST_FOLDER).await?.into_iter().map(|object| object.name).collect();
+    remove_readable(inner, &mut files);
+    let mut version = inner.levels().version.clone();
+    if files.iter().any(|file| version.fence.admits(file)) {
+        advance_fence().await?;
+        version = inner.levels().version.clone();
+    }
+    files.retain(|file| !version.fence.admits(file));
+    // Again, because a file may have been committed just before its writer was closed.
+    remove_readable(inner, &mut files);
+    let due = inner.dead.past_grace(files, inner.config.reader_grace);
+    // An idle server whose dead files all belong to backups writes nothing to the log.
+    if due.is_empty() || due.is_subset(&backup::needed(inner).await?) {
         return Ok(0);
     }
-    let before = named(inner);
-    let now = if inner.config.is_shared { inner.objects.now_ms().await? } else { clock::unix_millis() };
-    let listed = inner.objects.list(FOLDER).await?;
-    confirm.await?;
-    let mut after = named(inner);
-    after.extend(backup::needed(inner).await?);
+    advance_fence().await?;
+    let backed_up = backup::needed(inner).await?;
+    authority.verify_ownership().await?;
     let mut deleted = 0;
-    for object in listed {
-        let made_ms = if inner.config.is_shared { object.modified_ms } else { object.modified_ms.max(object_time_ms(&object.name)) };
-        if now.saturating_sub(made_ms) < age_ms || before.contains(&object.name) || after.contains(&object.name) {
-            continue;
-        }
-        inner.objects.delete(&object.name).await?;
+    for file in due.difference(&backed_up).take(GARBAGE_AT_ONCE) {
+        inner.objects.delete(file).await?;
         deleted += 1;
         metrics::counter!("eddyline_store_garbage_deleted_total").increment(1);
-        if deleted == GARBAGE_AT_ONCE {
-            break;
-        }
     }
     Ok(deleted)
 }
 
-/// Files that left the version lately: readers of other nodes may have them open.
-#[derive(Default)]
-pub(crate) struct Retired(Mutex<VecDeque<(clock::Instant, String)>>);
-
-impl Retired {
-    /// Notes what a new version does not have any more, and forgets what left long ago.
-    pub(crate) fn note(&self, old: &Version, new: &Version, keep: Duration) {
-        let now = clock::now();
-        let live: BTreeSet<&str> = new.files().map(|f| f.object.as_str()).collect();
-        let mut retired = self.0.lock();
-        retired.extend(old.files().filter(|f| !live.contains(f.object.as_str())).map(|f| (now, f.object.clone())));
-        while retired.front().is_some_and(|(since, _)| now.duration_since(*since) > keep) {
-            retired.pop_front();
-        }
+/// Removes the files of the current version and of pinned ones.
+fn remove_readable(inner: &Inner, files: &mut BTreeSet<String>) {
+    for levels in inner.live_levels() {
+        files.retain(|file| levels.file(file).is_none());
     }
 }
 
-fn named(inner: &Inner) -> BTreeSet<String> {
-    let mut names = inner.pending.names();
-    for levels in inner.live_levels() {
-        names.extend(levels.version.files().map(|f| f.object.clone()));
+/// When each dead file was first seen dead, on the monotonic clock.
+#[derive(Default)]
+pub(crate) struct DeadFiles(Mutex<BTreeMap<String, clock::Instant>>);
+
+impl DeadFiles {
+    fn past_grace(&self, dead: BTreeSet<String>, grace: Duration) -> BTreeSet<String> {
+        let (mut seen, now) = (self.0.lock(), clock::now());
+        seen.retain(|file, _| dead.contains(file));
+        dead.into_iter().filter(|file| now.duration_since(*seen.entry(file.clone()).or_insert(now)) >= grace).collect()
     }
-    names.extend(inner.retired.0.lock().iter().map(|(_, name)| name.clone()));
-    names
 }

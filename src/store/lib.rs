@@ -5,7 +5,7 @@
 //!
 //! Reading order: [`store`] (the handle), `block` (sorted rows in memory), `buffer` (what is not committed), `upload` (buffer to files),
 //! `sst` (the file format), `levels` (a version, opened), `merge` and `source` (the k-way merge), `scan`, `get`, `prefixes`, `cache`, `filter`,
-//! `picker` and `compact` (what to merge, and merging it), [`compactions`] (what they did), `history` (the past of tables), `written` (what commits have changed), [`verify`], `pending` (objects between put and commit), `garbage` (objects that nothing names).
+//! `picker` and `compact` (what to merge, and merging it), [`compactions`] (what they did), `history` (the past of tables), `written` (what commits have changed), [`verify`], `pending` (the compaction in flight), `garbage` (objects that nothing names).
 
 pub mod backup;
 mod block;
@@ -30,6 +30,6 @@ mod upload;
 pub mod verify;
 mod written;
 
-pub use garbage::GARBAGE_AT_ONCE;
+pub use garbage::{DeletionAuthority, GARBAGE_AT_ONCE};
 pub use store::{ScanOptions, Snapshot, Store, StoreConfig};
 pub use written::{Written, WrittenBlocks};

@@ -1,71 +1,71 @@
-//! Objects that were written and that no installed version names yet: they look like garbage and must not be taken for it.
+//! The one compaction of this process between its start and its commit.
+//!
+//! Garbage collection keeps the fence behind it, so that its work is not wasted. Safety does not depend on that: meta rejects fenced commits.
 
-use eddyline_env::clock;
-use eddyline_protocol::{SstInfo, Version};
-use eddyline_types::TableId;
+use crate::levels::Levels;
+use eddyline_protocol::{Version, VersionDelta};
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet};
-
-/// A compaction whose delta was not installed within this time is taken for lost: its inputs may be compacted again.
-const COMPACTION_LEASE_MS: u64 = 10 * 60 * 1000;
+use std::sync::Arc;
 
 /// See the module.
 #[derive(Default)]
-pub(crate) struct Pending {
-    objects: Mutex<BTreeMap<String, Entry>>,
+pub(crate) struct Pending(Mutex<Option<InFlight>>);
+
+struct InFlight {
+    /// The id of the version that it read.
+    base: u64,
+    /// A file that its commit removes; `None` while it runs.
+    input: Option<String>,
 }
 
-struct Entry {
-    tables: Vec<TableId>,
-    /// The files that a compaction read; empty for uploads.
-    inputs: Vec<String>,
-    since_ms: u64,
-}
+/// Ends the compaction when dropped, unless it waits for its commit.
+pub(crate) struct Started<'a>(Option<&'a Pending>);
 
 impl Pending {
-    pub(crate) fn add(&self, info: &SstInfo, inputs: &[String]) {
-        let tables = info.tables.iter().map(|t| t.table).collect();
-        let entry = Entry { tables, inputs: inputs.to_vec(), since_ms: clock::unix_millis() };
-        self.objects.lock().insert(info.object.clone(), entry);
+    /// Starts a compaction of the `current` version, unless another is in flight.
+    pub(crate) fn start(&self, current: impl FnOnce() -> Arc<Levels>) -> Option<(Started<'_>, Arc<Levels>)> {
+        let mut slot = self.0.lock();
+        let levels = current();
+        if slot.as_ref().is_some_and(|other| other.can_commit(&levels.version)) {
+            return None;
+        }
+        *slot = Some(InFlight { base: levels.version.id, input: None });
+        Some((Started(Some(self)), levels))
     }
 
-    /// Their task failed, or its result is void.
-    pub(crate) fn forget<'a>(&self, names: impl Iterator<Item = &'a str>) {
-        let mut objects = self.objects.lock();
-        for name in names {
-            objects.remove(name);
+    /// Nobody waits for the commit any more.
+    pub(crate) fn abandon(&self) {
+        self.0.lock().take_if(|compaction| compaction.input.is_some());
+    }
+
+    /// The oldest version that a compaction of this process, now or later, is based on.
+    pub(crate) fn oldest_base(&self, current: &Version) -> u64 {
+        self.0.lock().as_ref().filter(|c| c.can_commit(current)).map_or(current.id, |c| c.base.min(current.id))
+    }
+}
+
+impl InFlight {
+    fn can_commit(&self, version: &Version) -> bool {
+        self.input.as_ref().is_none_or(|input| version.files().any(|file| file.object == *input))
+    }
+}
+
+impl Started<'_> {
+    /// The compaction stays in flight until its delta is installed or abandoned. One that only moves files has nothing to protect.
+    pub(crate) fn await_commit(mut self, delta: &VersionDelta) {
+        let input = delta.removed.iter().find(|name| delta.added.iter().all(|(_, file)| file.object != **name));
+        if let Some(pending) = self.0.take_if(|_| input.is_some())
+            && let Some(compaction) = pending.0.lock().as_mut()
+        {
+            compaction.input = input.cloned();
         }
     }
+}
 
-    /// A version was installed: what it names is safe, and a compaction whose inputs it no longer has is over.
-    pub(crate) fn installed(&self, version: &Version) {
-        let mut objects = self.objects.lock();
-        if objects.is_empty() {
-            return;
+impl Drop for Started<'_> {
+    fn drop(&mut self) {
+        if let Some(pending) = self.0 {
+            *pending.0.lock() = None;
         }
-        let named: BTreeSet<&str> = version.files().map(|f| f.object.as_str()).collect();
-        objects.retain(|name, entry| !named.contains(name.as_str()) && entry.inputs.iter().all(|input| named.contains(input.as_str())));
-    }
-
-    /// Tables were rolled back: their uploads will not be committed.
-    pub(crate) fn discarded(&self, tables: &[TableId]) {
-        self.objects.lock().retain(|_, entry| !entry.inputs.is_empty() || !entry.tables.iter().any(|t| tables.contains(t)));
-    }
-
-    /// Whether the result of a compaction waits for its commit.
-    pub(crate) fn compacting(&self) -> bool {
-        self.expire();
-        self.objects.lock().values().any(|e| !e.inputs.is_empty())
-    }
-
-    /// The names that are no garbage.
-    pub(crate) fn names(&self) -> BTreeSet<String> {
-        self.expire();
-        self.objects.lock().keys().cloned().collect()
-    }
-
-    fn expire(&self) {
-        let now = clock::unix_millis();
-        self.objects.lock().retain(|_, e| e.inputs.is_empty() || now.saturating_sub(e.since_ms) < COMPACTION_LEASE_MS);
     }
 }

@@ -15,8 +15,9 @@ use crate::{backup, compact, garbage, picker};
 use arrow::array::{BinaryArray, RecordBatch};
 use arrow::datatypes::SchemaRef;
 use bytes::Bytes;
-use eddyline_env::{clock, spawn};
+use eddyline_env::{clock, random, spawn};
 use eddyline_objects::Objects;
+use eddyline_protocol::fence::FileWriter;
 use eddyline_protocol::{SstInfo, TableDesc, TableWrite, Version, VersionDelta};
 use eddyline_types::{Epoch, Error, Result, TableId};
 use futures::stream::BoxStream;
@@ -60,10 +61,8 @@ pub struct StoreConfig {
     pub shared_buffer_bytes: usize,
     /// Files are ended at about this size.
     pub file_size_bytes: usize,
-    /// Unreferenced objects that are younger are left alone: another node may be about to commit them.
-    pub garbage_age_ms: u64,
-    /// Other nodes write and read the same objects.
-    pub is_shared: bool,
+    /// How long dead files are kept for reads on other nodes. A read that takes longer may fail; committed data does not depend on it.
+    pub reader_grace: Duration,
 }
 
 impl Default for StoreConfig {
@@ -73,8 +72,7 @@ impl Default for StoreConfig {
             block_cache_bytes: 256 << 20,
             shared_buffer_bytes: 512 << 20,
             file_size_bytes: 64 << 20,
-            garbage_age_ms: 10 * 60 * 1000,
-            is_shared: false,
+            reader_grace: Duration::ZERO,
         }
     }
 }
@@ -98,8 +96,6 @@ pub(crate) struct Inner {
     pub config: StoreConfig,
     pub cache: Cache,
     pub pending: Pending,
-    /// Held by the one compaction that runs.
-    compacting: tokio::sync::Mutex<()>,
     state: Mutex<State>,
     /// The buffer shrank.
     admitted: Notify,
@@ -114,11 +110,9 @@ pub(crate) struct Inner {
     /// Which past is kept.
     pub history: History,
     /// Files that other nodes may still read.
-    pub retired: garbage::Retired,
+    pub dead: garbage::DeadFiles,
     /// What backups need.
     pub backups: backup::Needed,
-    /// When this node began to follow versions.
-    pub opened: clock::Instant,
 }
 
 struct State {
@@ -158,7 +152,6 @@ impl Store {
             config,
             cache,
             pending: Pending::default(),
-            compacting: tokio::sync::Mutex::new(()),
             state: Mutex::new(state),
             admitted: Notify::new(),
             installed: watch::channel(0).0,
@@ -166,9 +159,8 @@ impl Store {
             encoders: Arc::default(),
             compactions: Compactions::default(),
             history: History::default(),
-            retired: garbage::Retired::default(),
+            dead: garbage::DeadFiles::default(),
             backups: backup::Needed::default(),
-            opened: clock::now(),
         };
         Ok(Store { inner: Arc::new(inner) })
     }
@@ -280,7 +272,7 @@ impl Store {
         self.upload_patiently(tables, epoch, |_, _| None).await
     }
 
-    /// [`Store::upload`] that writes again after a failure as long as `patience`, given the error and the number of failures, says how long to wait.
+    /// [`Store::upload`] that writes a file again after a failure as long as `patience`, given the error and the number of failures, says how long to wait.
     pub async fn upload_patiently(
         &self,
         tables: &[TableId],
@@ -302,38 +294,18 @@ impl Store {
         });
         let shares: Vec<_> = shares.filter(|s| !s.blocks.is_empty()).collect();
         let mut guard = UploadGuard { store: self, tickets: Some(&tickets) };
-        let mut failures = 0;
-        let files = loop {
-            if shares.is_empty() {
-                break vec![];
-            }
-            match self.put_upload(shares.clone(), epoch).await {
-                Ok(files) => break files,
-                Err(error) => {
-                    failures += 1;
-                    let Some(wait) = patience(&error, failures) else { return Err(error) };
-                    clock::sleep(wait).await;
-                }
-            }
-        };
-        guard.tickets = None;
-        if let Err(error) = self.inner.state.lock().buffer.uploaded(&tickets, epoch) {
-            self.inner.pending.forget(files.iter().map(|f| f.object.as_str()));
-            return Err(error);
+        // A stalled upload must not pin files.
+        drop(levels);
+        let mut files = vec![];
+        if !shares.is_empty() {
+            let sizes = self.inner.sizes();
+            files =
+                self.inner.put_files(FileWriter::Checkpoint(epoch), patience, |files| upload::encode(shares, epoch, sizes, files)).await?;
         }
+        guard.tickets = None;
+        self.inner.state.lock().buffer.uploaded(&tickets, epoch)?;
         metrics::histogram!("eddyline_store_upload_seconds").record(clock::now().duration_since(start).as_secs_f64());
         Ok(VersionDelta { added: files.into_iter().map(|f| (0, f)).collect(), committed, history, ..VersionDelta::default() })
-    }
-
-    async fn put_upload(&self, shares: Vec<UploadTable>, epoch: Epoch) -> Result<Vec<SstInfo>> {
-        let (sizes, start) = (self.inner.sizes(), clock::now());
-        let files = self.inner.put_files(vec![], move |files| upload::encode(shares, epoch, sizes, files)).await?;
-        // To another node the first of them may look like garbage by the time they are committed.
-        if self.inner.config.is_shared && start.elapsed() > Duration::from_millis(self.inner.config.garbage_age_ms / 2) {
-            self.inner.pending.forget(files.iter().map(|f| f.object.as_str()));
-            return Err(Error::unavailable("the upload of a checkpoint took too long"));
-        }
-        Ok(files)
     }
 
     /// Makes a committed version readable and forgets buffered writes that it covers. Versions come in increasing ids.
@@ -356,10 +328,6 @@ impl Store {
         state.pins.push(Arc::downgrade(&old));
         metrics::gauge!("eddyline_store_buffer_bytes").set(state.buffer.bytes as f64);
         drop(state);
-        if self.inner.config.is_shared {
-            self.inner.retired.note(&old.version, &version, Duration::from_millis(self.inner.config.garbage_age_ms));
-        }
-        self.inner.pending.installed(&version);
         self.inner.admitted.notify_waiters();
         self.inner.installed.send_replace(version.id);
         observe_version(&version);
@@ -390,7 +358,13 @@ impl Store {
             }
             metrics::gauge!("eddyline_store_buffer_bytes").set(state.buffer.bytes as f64);
         }
-        self.inner.pending.discarded(tables);
+        self.inner.admitted.notify_waiters();
+    }
+
+    /// Frees what the tables have buffered: their job has left a domain that continues.
+    pub fn release(&self, tables: impl Iterator<Item = TableId>) {
+        let mut state = self.inner.state.lock();
+        tables.for_each(|table| state.buffer.release(table));
         self.inner.admitted.notify_waiters();
     }
 
@@ -415,26 +389,22 @@ impl Store {
     ///
     /// One compaction runs at a time, and the next starts when its delta was installed or [`abandoned`](Store::abandon).
     pub async fn compact_once(&self) -> Result<Option<VersionDelta>> {
-        let Ok(_running) = self.inner.compacting.try_lock() else { return Ok(None) };
-        if self.inner.pending.compacting() {
-            return Ok(None);
-        }
-        let levels = self.inner.state.lock().levels.clone();
-        match picker::pick(&levels.version, self.inner.config.file_size_bytes as u64, self.inner.compactions.all_wanted()) {
-            None => Ok(None),
-            Some(task) => compact::run(&self.inner, levels, task).await.map(Some),
-        }
+        let Some((started, levels)) = self.inner.pending.start(|| self.inner.levels()) else { return Ok(None) };
+        let task = picker::pick(&levels.version, self.inner.config.file_size_bytes as u64, self.inner.compactions.all_wanted());
+        let Some(task) = task else { return Ok(None) };
+        let delta = compact::run(&self.inner, levels, task).await?;
+        started.await_commit(&delta);
+        Ok(Some(delta))
     }
 
-    /// A delta of this store will not be committed (it lost a race): its files are garbage, and their inputs may be compacted again.
-    pub fn abandon(&self, delta: &VersionDelta) {
-        self.inner.pending.forget(delta.added.iter().map(|(_, f)| f.object.as_str()));
+    /// Stops waiting for the commit of the last compaction. It may still land: its files stay until the fence has closed it.
+    pub fn abandon(&self) {
+        self.inner.pending.abandon();
     }
 
-    /// Deletes objects that no version since the oldest pin, no buffer and no running task names, and that are older than an age floor.
-    /// Returns how many. `confirm` returns when every commit that was under way when it was called is installed here; a store that is alone knows them.
-    pub async fn collect_garbage(&self, confirm: impl Future<Output = Result<()>>) -> Result<usize> {
-        garbage::collect(&self.inner, confirm).await
+    /// Deletes files that no commit can name any more and that no reader or backup needs. Returns how many.
+    pub async fn collect_garbage(&self, authority: &dyn garbage::DeletionAuthority) -> Result<usize> {
+        garbage::collect(&self.inner, authority).await
     }
 }
 
@@ -452,27 +422,22 @@ impl Drop for UploadGuard<'_> {
     }
 }
 
-/// Files put by a task that has not succeeded yet: if it fails or is dropped, they are garbage.
-struct Written<'a> {
-    pending: &'a Pending,
-    files: Vec<SstInfo>,
-}
-
-impl Drop for Written<'_> {
-    fn drop(&mut self) {
-        self.pending.forget(self.files.iter().map(|f| f.object.as_str()));
-    }
-}
-
 impl Inner {
+    /// The current version.
+    pub(crate) fn levels(&self) -> Arc<Levels> {
+        self.state.lock().levels.clone()
+    }
+
     pub(crate) fn sizes(&self) -> Sizes {
         Sizes { block_bytes: self.config.block_size_bytes, file_bytes: self.config.file_size_bytes }
     }
 
-    /// Runs an encoder on the blocking pool and puts its files as they come. Few are in memory at once. `inputs`: files they replace.
+    /// Runs an encoder on the blocking pool and puts its files as they come. Few are in memory at once.
+    /// `patience`: as for [`Store::upload_patiently`].
     pub(crate) async fn put_files<E>(
         &self,
-        inputs: Vec<String>,
+        writer: FileWriter,
+        patience: impl Fn(&Error, u32) -> Option<Duration>,
         encode: impl FnOnce(mpsc::Sender<(Bytes, SstInfo)>) -> E,
     ) -> Result<Vec<SstInfo>>
     where
@@ -485,15 +450,19 @@ impl Inner {
             let _running = running;
             encode.await
         });
-        let mut written = Written { pending: &self.pending, files: vec![] };
+        let mut written = vec![];
         let put = async {
-            while let Some((bytes, info)) = receiver.recv().await {
-                self.pending.add(&info, &inputs);
+            while let Some((bytes, mut info)) = receiver.recv().await {
+                info.object = writer.object_name(random::next_u64());
                 metrics::counter!("eddyline_store_written_bytes_total").increment(info.size_bytes);
                 metrics::counter!("eddyline_store_written_rows_total").increment(info.rows);
-                let object = info.object.clone();
-                written.files.push(info);
-                self.objects.put(&object, bytes).await?;
+                let mut failures = 0;
+                while let Err(error) = self.objects.put(&info.object, bytes.clone()).await {
+                    failures += 1;
+                    let Some(wait) = patience(&error, failures) else { return Err(error) };
+                    clock::sleep(wait).await;
+                }
+                written.push(info);
             }
             Ok(())
         }
@@ -501,7 +470,7 @@ impl Inner {
         drop(receiver);
         let encoded = encoder.await.unwrap_or_else(|e| Err(Error::internal(format!("the encoder of a file ended: {e}"))));
         put.and(encoded)?;
-        Ok(std::mem::take(&mut written.files))
+        Ok(written)
     }
 
     /// The current version, and those that readers hold.

@@ -4,7 +4,7 @@ use crate::block::{Block, Epochs};
 use crate::buffer::Sealed;
 use crate::merge::{Merge, MergeOptions, Step};
 use crate::scan::chains;
-use crate::sst::write::{SstBuilder, object_name};
+use crate::sst::write::SstBuilder;
 use bytes::Bytes;
 use eddyline_protocol::SstInfo;
 use eddyline_types::{Epoch, Result, TableId};
@@ -99,9 +99,9 @@ fn merge(table: &UploadTable, epoch: Epoch) -> (Merge, Vec<VecDeque<Arc<Block>>>
     (Merge::new(inputs.len(), options), inputs)
 }
 
-/// Hands a finished file over. Waits while earlier ones are still being put: so few are in memory at once.
+/// Hands a finished file over, to be named and put. Waits while earlier ones are still being put: so few are in memory at once.
 async fn send(builder: SstBuilder, files: &mpsc::Sender<(Bytes, SstInfo)>) -> Result<()> {
-    if let Some(file) = builder.finish(object_name())? {
+    if let Some(file) = builder.finish(String::new())? {
         // A receiver that is gone has failed already and says why.
         let _ = files.send(file).await;
     }

@@ -7,9 +7,9 @@ use crate::cache::Cache;
 use crate::filter::hash;
 use crate::levels::Levels;
 use crate::sst::read::{Section, SstFile};
-use crate::sst::write::FOLDER;
 use crate::store::Store;
 use eddyline_protocol::SstInfo;
+use eddyline_protocol::fence::SST_FOLDER;
 use eddyline_protocol::version::SstTable;
 use eddyline_types::{Error, ErrorKind, Result, TableId};
 use std::collections::BTreeMap;
@@ -50,7 +50,7 @@ impl Store {
         // Held to the end: none of its files is deleted meanwhile.
         let snapshot = self.snapshot();
         let levels = snapshot.levels();
-        let listed = self.inner.objects.list(FOLDER).await?;
+        let listed = self.inner.objects.list(SST_FOLDER).await?;
         let sizes: BTreeMap<&str, u64> = listed.iter().map(|o| (o.name.as_str(), o.size_bytes)).collect();
         let unnamed = listed.iter().filter(|o| levels.file(&o.name).is_none()).count() as u64;
         let mut verified = Verified { unnamed, ..Verified::default() };
@@ -79,7 +79,8 @@ impl Store {
                 return Ok(());
             }
         };
-        if !sections.iter().map(|s| s.table).eq(info.tables.iter().map(|t| t.table)) {
+        // A file may hold more: the rows of a job that was detached during the checkpoint.
+        if !info.tables.iter().all(|t| sections.iter().any(|s| s.table == t.table)) {
             found(None, "it holds other tables than the version says".into());
         }
         for table in &info.tables {

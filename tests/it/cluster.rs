@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use tokio_postgres::{Client, NoTls};
 
 /// One process.
-struct Node {
-    child: Child,
+pub struct Node {
+    pub child: Child,
     pg: Option<String>,
 }
 
@@ -23,17 +23,17 @@ impl Drop for Node {
 }
 
 /// Where the cluster is.
-struct Cluster {
+pub struct Cluster {
     dir: PathBuf,
-    meta: Vec<String>,
+    pub meta: Vec<String>,
 }
 
-fn free_address() -> String {
+pub fn free_address() -> String {
     TcpListener::bind("127.0.0.1:0").expect("a free port").local_addr().expect("its address").to_string()
 }
 
 impl Cluster {
-    fn new(dir: &Path, metas: usize) -> Cluster {
+    pub fn new(dir: &Path, metas: usize) -> Cluster {
         Cluster { dir: dir.to_owned(), meta: (0..metas).map(|_| free_address()).collect() }
     }
 
@@ -59,7 +59,10 @@ impl Cluster {
     }
 
     fn spawn_with(&self, name: &str, roles: &str, listen: &str, more: &[&str]) -> Child {
-        let mut command = program();
+        self.spawn_command(program(), name, roles, listen, more)
+    }
+
+    pub fn spawn_command(&self, mut command: std::process::Command, name: &str, roles: &str, listen: &str, more: &[&str]) -> Child {
         command.args(["standalone", "--roles", roles, "--meta", &self.meta.join(","), "--listen", listen]);
         command.args(["--pg-listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0", "--memory-limit", "512MiB", "--parallelism", "4"]);
         command.arg("--store-url").arg(self.dir.join("store")).arg("--data-dir").arg(self.dir.join(name));
@@ -75,7 +78,7 @@ impl Cluster {
         command.args(["--log", &log]).stdout(Stdio::piped()).spawn().expect("the binary starts")
     }
 
-    fn await_ready(child: Child) -> Node {
+    pub fn await_ready(child: Child) -> Node {
         let mut node = Node { child, pg: None };
         let mut lines = BufReader::new(node.child.stdout.take().expect("stdout is piped")).lines();
         loop {
@@ -91,18 +94,18 @@ impl Cluster {
         node
     }
 
-    fn start(&self, name: &str, roles: &str) -> Node {
+    pub fn start(&self, name: &str, roles: &str) -> Node {
         Self::await_ready(self.spawn(name, roles, &free_address()))
     }
 
-    fn start_metas(&self) -> Vec<Node> {
+    pub fn start_metas(&self) -> Vec<Node> {
         let children: Vec<Child> =
             self.meta.iter().enumerate().map(|(n, address)| self.spawn(&format!("meta-{n}"), "meta", address)).collect();
         children.into_iter().map(Self::await_ready).collect()
     }
 }
 
-async fn connect(node: &Node) -> Client {
+pub async fn connect(node: &Node) -> Client {
     let pg = node.pg.as_ref().expect("a frontend");
     let (client, connection) = tokio_postgres::connect(&format!("postgres://root@{pg}/dev"), NoTls).await.expect("connects");
     tokio::spawn(async move {
@@ -112,7 +115,7 @@ async fn connect(node: &Node) -> Client {
 }
 
 /// Runs a statement again while it is told to.
-async fn insist(client: &Client, sql: &str) {
+pub async fn insist(client: &Client, sql: &str) {
     let deadline = Instant::now() + PATIENCE;
     while let Err(error) = client.batch_execute(sql).await {
         assert!(Instant::now() < deadline, "{sql}: {error:?}");

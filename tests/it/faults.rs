@@ -54,6 +54,8 @@ fn constructs() -> Vec<(&'static str, String)> {
         ("comments", format!("{}{} SELECT 1", repeated("/*"), repeated("*/"))),
         ("lines of comments", format!("{}SELECT 1", repeated("-- x\n"))),
         ("statements", repeated(";")),
+        ("statements on one line", format!("{}nonsense", repeated("FLUSH;"))),
+        ("comments inside", nested("/*", "", "*/") + " 1"),
         ("columns of a table", format!("CREATE TABLE wide ({})", numbered(&|i| format!("c{i} int"), ", "))),
         ("options", format!("CREATE SOURCE s (a int) WITH (connector = 'datagen'{})", numbered(&|i| format!(", x{i} = '1'"), ""))),
         ("views of views", format!("CREATE MATERIALIZED VIEW deep AS SELECT * FROM {}t{}", repeated("(SELECT * FROM "), repeated(") x"))),

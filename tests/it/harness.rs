@@ -78,6 +78,16 @@ impl Server {
         self.child.id()
     }
 
+    /// Sends a signal, such as `-STOP`.
+    pub fn signal(&self, signal: &str) {
+        assert!(Command::new("kill").args([signal, &self.pid().to_string()]).status().expect("kill runs").success());
+    }
+
+    /// See [`exit_code`].
+    pub async fn exit_code(&mut self) -> Option<i32> {
+        exit_code(&mut self.child).await
+    }
+
     /// SIGKILL, and waits for the end.
     pub fn kill_hard(mut self) {
         self.child.kill().expect("killed");
@@ -104,6 +114,15 @@ impl Drop for Server {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
+}
+
+/// Waits for a process to end by itself; `None` if it keeps running.
+pub async fn exit_code(child: &mut Child) -> Option<i32> {
+    let deadline = Instant::now() + PATIENCE;
+    while child.try_wait().expect("waited").is_none() && Instant::now() < deadline {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    child.try_wait().expect("waited")?.code()
 }
 
 /// Rows of a query as text, NULL as `NULL`.

@@ -2,18 +2,22 @@
 //! object store that fails. Nodes are killed and cut off; clients hold the database to its word (see [`clients`]); when the faults stop, everybody must get on.
 //!
 //! A seed gives the same faults, and nearly the same history: hash maps of some libraries begin with addresses and the time. `EDDYLINE_SEED=n` runs that one, with `EDDYLINE_TRACE=1` it tells all that happens, with `EDDYLINE_LOG=info` also
-//! what the nodes log; `EDDYLINE_SEEDS=n` runs so many.
+//! what the nodes log; `EDDYLINE_SEEDS=n` runs so many. [`storage`] has smaller worlds with longer and more storage faults.
 
 mod clients;
 mod entropy;
 mod history;
+mod io_faults;
 mod network;
 mod nodes;
+mod storage;
 
 use crate::harness::nightly;
 use eddyline_env::random::seeded;
+use eddyline_env::simulation::ProcessStatus;
 use eddyline_objects::Objects;
 use history::{History, Phase};
+use io_faults::IoFaults;
 use nodes::NODES;
 use rand::RngExt;
 use rand::rngs::SmallRng;
@@ -53,10 +57,18 @@ fn step(sim: &mut Sim, limit: Duration, until: &mut dyn FnMut(&mut Sim) -> bool,
 }
 
 /// Makes something fail, or heals it.
-fn hurt(sim: &mut Sim, random: &mut SmallRng, history: &History) {
+fn hurt(sim: &mut Sim, random: &mut SmallRng, history: &History, faults: &IoFaults) {
     let node = NODES[random.random_range(0..NODES.len())].0;
     let other = NODES[random.random_range(0..NODES.len())].0;
-    match random.random_range(0..8) {
+    match random.random_range(0..10) {
+        8 => {
+            history.note(node, "is frozen");
+            faults.process(node).signal(ProcessStatus::Frozen);
+        }
+        9 => {
+            history.note(node, "has a clock step");
+            faults.process(node).step_clock(random.random_range(-1000..1000));
+        }
         0..3 if sim.is_host_running(node) => {
             history.note(node, "is killed");
             sim.crash(node);
@@ -73,11 +85,12 @@ fn hurt(sim: &mut Sim, random: &mut SmallRng, history: &History) {
             history.note(node, &format!("does not reach {other}"));
             sim.partition_oneway(node, other);
         }
-        _ => heal(sim, history),
+        _ => heal(sim, history, faults),
     }
 }
 
-fn heal(sim: &mut Sim, history: &History) {
+fn heal(sim: &mut Sim, history: &History, faults: &IoFaults) {
+    faults.resume_all();
     history.note("world", "all ways are open");
     for (a, _) in NODES {
         NODES.iter().filter(|(b, _)| *b != a).for_each(|(b, _)| sim.repair(a, *b));
@@ -96,29 +109,30 @@ fn world(seed: u64) -> Arc<History> {
     builder.rng_seed(seed).enable_random_order().simulation_duration(Duration::from_secs(3600)).tick_duration(Duration::from_millis(2));
     builder.min_message_latency(Duration::ZERO).max_message_latency(Duration::from_millis(4)).tcp_capacity(4096);
     let mut sim = builder.build();
+    let io = IoFaults::new(seed, 10, Duration::from_secs(5));
     for (name, role) in NODES {
         let share = if random.random_range(0..2) == 0 { 0 } else { 5 };
         let objects = objects.clone().with_faults(random.random(), share);
         let (dir, history) = (dir.path().join(name), history.clone());
-        sim.host(name, move || {
-            let (dir, objects, history) = (dir.clone(), objects.clone(), history.clone());
-            async move { nodes::run(name, role, &dir, objects, history).await }
-        });
+        let io = io.clone();
+        sim.host(name, move || nodes::run(name, role, dir.clone(), objects.clone(), history.clone(), io.clone()));
     }
     let behind = || format!("no progress of {:?}", history.behind());
     let all_are_done = |_: &mut Sim| history.behind().is_empty() && elapsed() > Duration::from_secs(5);
     step(&mut sim, PROGRESS, &mut { all_are_done }, &behind);
     history.enter(Phase::Faults);
+    io.enable(true);
     let (end, mut next) = (sim.elapsed() + FAULTS, sim.elapsed());
     let mut faults = |sim: &mut Sim| {
         if sim.elapsed() >= next {
-            hurt(sim, &mut random, &history);
+            hurt(sim, &mut random, &history, &io);
             next = sim.elapsed() + Duration::from_millis(random.random_range(10..3000));
         }
         sim.elapsed() >= end
     };
     step(&mut sim, FAULTS * 2, &mut faults, &String::new);
-    heal(&mut sim, &history);
+    io.enable(false);
+    heal(&mut sim, &history, &io);
     for (name, _) in NODES {
         if !sim.is_host_running(name) {
             history.note(name, "starts again");
@@ -133,12 +147,12 @@ fn world(seed: u64) -> Arc<History> {
 }
 
 /// Runs a world on a thread of its own, whose hash maps begin with the seed.
-fn run(seed: u64) -> Vec<String> {
+fn run<T: Send + 'static>(seed: u64, world: fn(u64) -> T) -> T {
     let thread = std::thread::Builder::new().name(format!("seed {seed}")).stack_size(256 << 20);
     let done = thread.spawn(move || {
-        let history = world(seed);
+        let outcome = world(seed);
         assert_eq!(PANICS.get(), 0, "a task has panicked");
-        history.lines()
+        outcome
     });
     done.expect("a thread").join().unwrap_or_else(|_| panic!("seed {seed} fails: EDDYLINE_SEED={seed}"))
 }
@@ -157,15 +171,23 @@ fn watch() {
     });
 }
 
-#[test]
-fn a_cluster_keeps_its_word() {
+/// The seeds of this run. `EDDYLINE_SEED` with `EDDYLINE_SEEDS` gives a range.
+fn seeds(quick: u64, all: u64) -> std::ops::Range<u64> {
     watch();
     let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
-    if let Some(seed) = number("EDDYLINE_SEED") {
-        println!("{}", run(seed).join("\n"));
-        return;
+    match (number("EDDYLINE_SEED"), number("EDDYLINE_SEEDS")) {
+        (Some(first), count) => first..first + count.unwrap_or(1),
+        (None, count) => 0..count.unwrap_or(if nightly() { all } else { quick }),
     }
-    for seed in 0..number("EDDYLINE_SEEDS").unwrap_or(if nightly() { 300 } else { SEEDS }) {
-        run(seed);
+}
+
+#[test]
+fn a_cluster_keeps_its_word() {
+    let seeds = seeds(SEEDS, 300);
+    for seed in seeds.clone() {
+        let history = run(seed, world);
+        if seeds.end - seeds.start == 1 {
+            println!("{}", history.lines().join("\n"));
+        }
     }
 }

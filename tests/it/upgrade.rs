@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 const VIEWS: [&str; 11] = ["groups", "joined", "ranked", "listed", "texts", "numbers", "times", "arrays", "without", "top", "counted"];
 
-fn copy(from: &Path, to: &Path) {
+pub fn copy(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).expect("a folder");
     for entry in std::fs::read_dir(from).expect("the stored directory") {
         let (path, name) = entry.map(|e| (e.path(), e.file_name())).expect("an entry");

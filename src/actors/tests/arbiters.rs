@@ -80,7 +80,9 @@ impl Node {
                     self.committed.commit(&self.store, epoch, &delta);
                     return rows;
                 }
-                ExecutorEvent::Failed { operator, error, .. } => panic!("{operator}: {error}"),
+                ExecutorEvent::Failed { operator, error, .. } | ExecutorEvent::OperatorFailed { operator, error, .. } => {
+                    panic!("{operator}: {error}")
+                }
                 ExecutorEvent::Wake { .. } | ExecutorEvent::Stalled { .. } => {}
             }
         }

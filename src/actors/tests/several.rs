@@ -169,7 +169,9 @@ impl Cluster {
                     delta.added.extend(part.added);
                     delta.committed.extend(part.committed.into_iter().filter(|c| !delta.committed.contains(c)).collect::<Vec<_>>());
                 }
-                (node, ExecutorEvent::Failed { operator, error, .. }) => panic!("node {node}, {operator}: {error}"),
+                (node, ExecutorEvent::Failed { operator, error, .. } | ExecutorEvent::OperatorFailed { operator, error, .. }) => {
+                    panic!("node {node}, {operator}: {error}")
+                }
                 (_, ExecutorEvent::Wake { .. } | ExecutorEvent::Stalled { .. }) => {}
             }
         }

@@ -234,7 +234,9 @@ impl World {
                     assert!(missing == 0 || self.agg_since.is_some(), "seed {}: {missing} tables are not named", self.seed);
                     self.committed.commit(&self.store, epoch, &delta);
                 }
-                ExecutorEvent::Failed { operator, error, .. } => panic!("seed {}: {operator} failed: {error}", self.seed),
+                ExecutorEvent::Failed { operator, error, .. } | ExecutorEvent::OperatorFailed { operator, error, .. } => {
+                    panic!("seed {}: {operator} failed: {error}", self.seed)
+                }
                 ExecutorEvent::Wake { .. } | ExecutorEvent::Stalled { .. } => {}
             }
         }

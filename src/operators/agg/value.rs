@@ -62,7 +62,9 @@ fn flip32(bits: i32) -> i32 {
 impl ValueCodec {
     /// A codec for a type.
     pub fn new(data_type: DataType) -> Result<Self> {
-        let converter = if is_fixed(&data_type) { None } else { Some(RowConverter::new(vec![SortField::new(data_type.clone())])?) };
+        // A NULL element of an array is greater than any value, as in keys.
+        let field = SortField::new_with_options(data_type.clone(), arrow::compute::SortOptions::default().nulls_last());
+        let converter = if is_fixed(&data_type) { None } else { Some(RowConverter::new(vec![field])?) };
         Ok(ValueCodec { data_type, converter })
     }
 

@@ -63,6 +63,7 @@ pub struct Fragment {
     /// Unique in the cluster (after renumbering).
     pub id: FragmentId,
     /// Where chunks come from.
+    #[serde(deserialize_with = "crate::codec_1::head")]
     pub head: Head,
     /// Operator id and name of the head (for sources, joins, backfills).
     pub head_id: OperatorId,
@@ -117,6 +118,7 @@ pub struct Node {
     /// Names error records and metrics.
     pub id: OperatorId,
     /// What it does.
+    #[serde(deserialize_with = "crate::codec_1::node_kind")]
     pub kind: NodeKind,
     /// Schema of what it emits.
     pub schema: SchemaRef,

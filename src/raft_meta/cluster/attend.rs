@@ -166,6 +166,7 @@ async fn session(
 ) -> Result<()> {
     let mut stream = leader.open(method::ATTEND, codec::encode(&node)?.into(), FIND_WAIT).await?;
     tracing::info!(%node, "attends the leader");
+    let codec_version = stream.codec;
     let (sending, mut receiving) = stream.split();
     let (done, mut answers) = mpsc::unbounded_channel();
     let obey = async {
@@ -194,7 +195,7 @@ async fn session(
     let tell = async {
         loop {
             let said = tokio::select! {
-                Some(event) = events.recv() => Said::Event(event),
+                Some(event) = events.recv() => Said::Event(event.for_codec(codec_version)),
                 Some(answer) = answers.recv() => answer,
                 // The engine has ended.
                 else => return Ok(()),

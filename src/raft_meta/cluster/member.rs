@@ -1,16 +1,18 @@
 //! A member of the Raft group among others: runs the coordinator while it leads, and answers who asks.
 
+use super::codecs::NodeCodecs;
 use super::{attend, feed, method};
 use crate::ask::{Answer, Ask, NOT_LEADER, interrupted};
+use crate::command::{Change, Command};
 use crate::coordinator::{Coordinator, CoordinatorConfig, Reply};
 use crate::driver::{Driver, NoStore, NodeEvent, Request, now};
 use crate::raft::{RaftNode, RaftService};
 use async_trait::async_trait;
 use bytes::Bytes;
-use eddyline_env::{clock, spawn};
+use eddyline_env::{clock, simulation, spawn};
 use eddyline_protocol::codec;
 use eddyline_protocol::node::Role;
-use eddyline_rpc::{Handler, Stream};
+use eddyline_rpc::{Handler, Hello, Stream};
 use eddyline_types::{Error, ErrorKind, NodeId, Result};
 use futures::stream::FuturesUnordered;
 use std::collections::BTreeMap;
@@ -35,12 +37,13 @@ pub struct Member {
     raft: Arc<RaftNode>,
     config: CoordinatorConfig,
     office: watch::Sender<Option<Office>>,
+    codecs: NodeCodecs,
 }
 
 impl Member {
     /// Starts to take part. Ends with the process.
     pub(crate) fn start(raft: Arc<RaftNode>, config: CoordinatorConfig) -> Arc<Self> {
-        let member = Arc::new(Member { raft, config, office: watch::channel(None).0 });
+        let member = Arc::new(Member { raft, config, office: watch::channel(None).0, codecs: NodeCodecs::default() });
         spawn::task("member", member.clone().lead_when_elected());
         member
     }
@@ -66,6 +69,7 @@ impl Member {
             let (requests, questions) = mpsc::channel(REQUESTS);
             let (nodes, node_events) = mpsc::unbounded_channel();
             let state = self.raft.state().borrow().clone();
+            let (halted, mut has_halted) = watch::channel(None);
             let driver = Driver {
                 coordinator: Coordinator::new(self.config.clone(), term, &state, now()),
                 term,
@@ -77,7 +81,7 @@ impl Member {
                 requests: questions,
                 frontiers: watch::channel(Arc::default()).0,
                 ready: watch::channel(false).0,
-                halted: watch::channel(None).0,
+                halted,
                 answers: BTreeMap::new(),
                 next_ticket: 0,
                 heard: BTreeMap::new(),
@@ -88,9 +92,26 @@ impl Member {
             tokio::select! {
                 () = driver.run(raft.deposed(term)) => {}
                 () = keep_members(&self.raft) => {}
+                () = self.enable_codec(term) => {}
+                // The outcome of a write is unknown: the next coordinator learns it from the log.
+                _ = has_halted.changed() => {}
             }
             self.office.send_replace(None);
             tracing::info!(term, "does not lead any more");
+        }
+    }
+
+    /// Finishes a rolling upgrade. Never returns.
+    async fn enable_codec(&self, term: u64) {
+        loop {
+            let state = self.raft.state().borrow().clone();
+            if self.codecs.can_enable(&state) {
+                match self.raft.write(&Command { term, changes: vec![Change::EnableCodec(codec::VERSION)] }).await {
+                    Ok(_) => tracing::info!(version = codec::VERSION, "all nodes read this codec version; it is enabled"),
+                    Err(error) => tracing::info!(%error, "the codec version is not enabled yet"),
+                }
+            }
+            clock::sleep(MEMBERS_INTERVAL).await;
         }
     }
 
@@ -106,6 +127,7 @@ impl Member {
 
     /// Asks the coordinator, if it is here; also gives how many commands were applied then.
     pub(crate) async fn ask(&self, ask: Ask) -> Result<(Answer, u64)> {
+        simulation::disturb("meta.request").await.map_err(|_| interrupted())?;
         let office = self.office()?;
         if let Ask::Promote { node } = ask {
             self.raft.hand_over(node.0.into()).await?;
@@ -115,6 +137,7 @@ impl Member {
         office.requests.send(Request { ask, answer }).await.map_err(|_| interrupted())?;
         let answer = receiver.await.map_err(|_| interrupted())??;
         let commands = self.raft.state().borrow().commands;
+        simulation::disturb("meta.reply").await.map_err(|_| interrupted())?;
         Ok((answer, commands))
     }
 
@@ -146,6 +169,10 @@ pub struct MemberService {
 
 #[async_trait]
 impl Handler for MemberService {
+    fn admit(&self, other: &Hello) -> Result<()> {
+        self.member.codecs.admit(other, &self.member.raft.state().borrow())
+    }
+
     async fn call(&self, method: u32, payload: Bytes) -> Result<Bytes> {
         match method {
             method::ASK => Ok(codec::encode(&self.member.ask(codec::decode(&payload)?).await?)?.into()),

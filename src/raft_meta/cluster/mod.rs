@@ -6,6 +6,7 @@
 //! Invariants: nodes that are no members apply the same commands in the same order as members; a compute node has one leader, and shards only while it attends it.
 
 pub mod attend;
+mod codecs;
 pub mod feed;
 pub mod leader;
 pub mod member;

@@ -233,7 +233,7 @@ impl Coordinator {
             });
         }
         for job in collecting.jobs.iter() {
-            if let Some(state) = self.jobs.get_mut(job) {
+            if let Some(state) = self.jobs.get_mut(job).filter(|state| state.quarantined.is_none()) {
                 state.frontier.collected = epoch;
             }
         }

@@ -101,6 +101,9 @@ impl Coordinator {
         for checkpoint in domain.checkpoints.iter_mut().filter(|c| !c.proposed) {
             let Some(mut delta) = checkpoint.delta.take() else { break };
             checkpoint.proposed = true;
+            let detached = |job: &JobId| self.jobs.get(job).filter(|state| state.quarantined.is_some());
+            checkpoint.jobs.iter().filter_map(detached).for_each(|state| delta.exclude(&state.tables));
+            checkpoint.jobs = checkpoint.jobs.iter().copied().filter(|job| detached(job).is_none()).collect();
             let (mut ready, mut ready_jobs, mut generations) = (Vec::new(), Vec::new(), Vec::new());
             // All tables of the domain move to this epoch, those without changes too.
             for job in checkpoint.jobs.iter() {

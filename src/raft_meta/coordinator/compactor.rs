@@ -1,11 +1,12 @@
 //! Who merges files and deletes what nobody names: one node at a time.
 //!
-//! A lease ends by itself when its node is not heard of. What was merged under one that is over is refused: another node may have deleted the new files as garbage.
+//! A lease ends by itself when its node is not heard of. What was merged under one that is over is refused: its successor plans without it.
 
 use super::commit::Origin;
 use super::{Coordinator, LEAD_SHIFT, Reply, Ticket};
 use crate::command::Change;
 use eddyline_protocol::VersionDelta;
+use eddyline_protocol::fence::Fence;
 use eddyline_types::NodeId;
 
 /// How long a node keeps the lease without asking for it again.
@@ -36,6 +37,15 @@ impl Coordinator {
             }
         };
         self.reply(ticket, Ok(Reply::Lease(number)));
+    }
+
+    /// Closes every checkpoint that this coordinator will not propose: those that were committed or rolled back, and those of earlier leaders.
+    pub(super) fn advance_fence(&mut self, ticket: Ticket, compactions_below: u64) {
+        let in_flight =
+            self.domains.values().flat_map(|d| d.checkpoints.iter().map(|c| c.epoch).chain(d.collecting.as_ref().map(|c| c.epoch)));
+        let fence =
+            Fence { checkpoints_upto: self.epochs.last(), open_checkpoints: in_flight.collect(), compactions_below, ..Fence::default() };
+        self.pending.push((Change::AdvanceFence(fence), Origin::Confirm(ticket)));
     }
 
     pub(super) fn compact(&mut self, ticket: Ticket, lease: u64, delta: VersionDelta) {

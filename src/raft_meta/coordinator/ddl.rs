@@ -483,6 +483,9 @@ impl Coordinator {
     pub(super) fn forget_dropped(&mut self, job: JobId) {
         // A transaction may wait for it.
         self.progress = true;
+        if self.finish_detach(job) {
+            return;
+        }
         let Some(op) = self.jobs.remove(&job).and_then(|j| j.creating) else { return };
         let locked: Vec<DomainId> = self.domains.iter().filter(|(_, d)| d.locked == Some(op)).map(|(id, _)| *id).collect();
         for id in locked {

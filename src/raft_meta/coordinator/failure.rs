@@ -170,6 +170,7 @@ impl Coordinator {
                 None => domain.jobs.clone(),
             };
             self.quarantine(&cut, &error);
+            self.jobs.iter_mut().filter(|(job, _)| cut.contains(job)).for_each(|(_, state)| state.domain = None);
             domain.jobs.retain(|j| !cut.contains(j));
             domain.failures = 0;
         }
@@ -214,16 +215,21 @@ impl Coordinator {
         }
     }
 
-    fn quarantine(&mut self, jobs: &BTreeSet<JobId>, error: &Error) {
-        tracing::error!(jobs = ?jobs, %error, "quarantined after repeated failures");
-        for job in jobs {
-            if let Some(state) = self.jobs.get_mut(job) {
-                state.domain = None;
-                state.quarantined = Some(error.to_string());
+    pub(super) fn quarantine(&mut self, jobs: &BTreeSet<JobId>, error: &Error) {
+        let mut visible = Vec::new();
+        for (job, state) in self.jobs.iter_mut().filter(|(job, _)| jobs.contains(job)) {
+            state.quarantined = Some(error.to_string());
+            // A job that is still being created is dropped instead.
+            if state.creating.is_none_or(|op| self.creates.get(&op).is_some_and(|c| c.is_activating())) {
+                visible.push(*job);
             }
         }
+        if visible.is_empty() {
+            return;
+        }
+        tracing::error!(jobs = ?visible, %error, "jobs are quarantined");
         let status = JobStatus::Quarantined { reason: error.to_string() };
-        self.pending.push((Change::SetJobStatus { jobs: jobs.iter().copied().collect(), status }, Origin::Nobody));
+        self.pending.push((Change::SetJobStatus { jobs: visible, status }, Origin::Nobody));
         self.effects.push(Effect::Observe(Observation::Quarantine));
     }
 

@@ -233,6 +233,9 @@ impl Coordinator {
             ExecutorEvent::Uploaded { attempt, epoch, delta, .. } => self.node_uploaded(node, attempt, epoch, delta),
             ExecutorEvent::Stalled { domain, attempt, error } => self.stalled(domain, attempt, error),
             ExecutorEvent::Failed { domain: _, attempt, job, operator, error } => self.job_failed(attempt, job, &operator, error),
+            ExecutorEvent::OperatorFailed { attempt, job, operator, error, .. } => {
+                self.operator_failed(attempt, job, error.context(operator))
+            }
             ExecutorEvent::Wake { job } => self.wake(job),
         }
     }

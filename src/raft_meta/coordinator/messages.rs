@@ -156,6 +156,13 @@ pub enum Event {
         /// The lease that it has; 0: none.
         lease: u64,
     },
+    /// Garbage collection asks to close the writers that are not in flight.
+    AdvanceFence {
+        /// Who waits.
+        ticket: Ticket,
+        /// Compactions of versions below this id are closed.
+        compactions_below: u64,
+    },
     /// Answer when all that was decided before is applied.
     Confirm {
         /// Who waits.
@@ -347,6 +354,7 @@ impl Event {
             | Event::Recover { ticket }
             | Event::LeaseCompactor { ticket, .. }
             | Event::Confirm { ticket }
+            | Event::AdvanceFence { ticket, .. }
             | Event::Register { ticket, .. }
             | Event::Vacate { ticket, .. }
             | Event::Remove { ticket, .. }

@@ -10,7 +10,7 @@
 //! - a statement is answered after its effect is durable, or with an error.
 //!
 //! Reading order: `messages` (events, effects), this file (dispatch), `fleet` (compute nodes), `domain` (state of one domain), `barriers` (inject, collect, upload),
-//! `failure` (reset, rebuild, quarantine), `recovery` (RECOVER), `ddl` (create, drop, merge, split), `alter` (ALTER TABLE), `join` (transactions over several tables), `commit` (the
+//! `failure` (reset, rebuild, quarantine), `detach` (quarantine without a rollback), `recovery` (RECOVER), `ddl` (create, drop, merge, split), `alter` (ALTER TABLE), `join` (transactions over several tables), `commit` (the
 //! Raft command), `compactor` (who merges files), `waiters`.
 
 mod alter;
@@ -18,6 +18,7 @@ mod barriers;
 mod commit;
 mod compactor;
 mod ddl;
+mod detach;
 mod domain;
 mod failure;
 mod fleet;
@@ -229,6 +230,7 @@ impl Coordinator {
             },
             Event::Compact { ticket, lease, delta } => self.compact(ticket, lease, delta),
             Event::LeaseCompactor { ticket, node, lease } => self.lease_compactor(ticket, node, lease),
+            Event::AdvanceFence { ticket, compactions_below } => self.advance_fence(ticket, compactions_below),
             Event::Confirm { ticket } => {
                 let upto = self.epochs.last();
                 self.pending.push((Change::ReserveEpochs { upto }, commit::Origin::Confirm(ticket)));

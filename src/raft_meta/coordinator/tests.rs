@@ -212,6 +212,7 @@ impl Rig {
             Change::CommitCompaction { .. } => "compaction".into(),
             Change::Catalog(change) => format!("{change:?}"),
             Change::Register { info, .. } => format!("register {}", info.address),
+            Change::AdvanceFence(_) | Change::EnableCodec(_) | Change::Migrate(_) => format!("{change:?}"),
             Change::Restore { .. } => "restore".into(),
             Change::Remove { node } => format!("remove {node}"),
             Change::Found { .. } => "found".into(),

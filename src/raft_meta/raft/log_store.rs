@@ -5,6 +5,7 @@
 //! The log in memory is bounded by the snapshot policy.
 
 use super::TypeConfig;
+use eddyline_env::simulation;
 use eddyline_protocol::codec;
 use eddyline_types::{Error, Result};
 use openraft::storage::{LogFlushed, RaftLogStorage};
@@ -69,7 +70,7 @@ impl LogStore {
         if let Some(dir) = path.parent() {
             std::fs::create_dir_all(dir).map_err(|e| Error::unavailable(format!("cannot create {}: {e}", dir.display())))?;
         }
-        let damaged = |e: String| Error::corruption(format!("meta file {} is damaged: {e}", path.display()));
+        let damaged = |e: String| codec::unreadable(format_args!("meta file {}", path.display()), e);
         let db = open_database(path)?;
         let read = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| load(&db)))
             .unwrap_or_else(|_| Err("it cannot be read".to_owned()))
@@ -123,6 +124,7 @@ fn load(db: &Database) -> std::result::Result<(Cached, Option<Vec<u8>>), String>
                 meta.insert(FORMAT, FORMAT_VERSION).map_err(|e| text(e.into()))?;
             }
             Some(v) if v == FORMAT_VERSION => {}
+            Some(v) if v.starts_with(b"eddyline-meta-") => return Err(format!("it {} ({})", codec::NEWER, String::from_utf8_lossy(&v))),
             Some(v) => return Err(format!("format {:?} is not known to this program", String::from_utf8_lossy(&v))),
         }
         txn.open_table(LOG).map_err(|e| text(e.into()))?;
@@ -156,6 +158,12 @@ fn load(db: &Database) -> std::result::Result<(Cached, Option<Vec<u8>>), String>
         let entry: LogEntry = codec::decode(bytes).map_err(|e| format!("log entry {index}: {e}"))?;
         if entry.log_id.index != index {
             return Err(format!("log entry {index} says that it is {}", entry.log_id.index));
+        }
+        // Refuse a newer release's log before anything is appended to it.
+        if let openraft::EntryPayload::Normal(command) = &entry.payload
+            && let Err(error) = crate::command::Command::decode(&command.0)
+        {
+            return Err(format!("log entry {index}: {error}"));
         }
         cached.entries.insert(index, entry);
         expected = Some(index + 1);
@@ -191,7 +199,7 @@ async fn write_loop(db: Database, mut queue: mpsc::Receiver<Write>) {
                     done.log_io_completed(Err(std::io::Error::other("fail point meta.log_append")));
                     continue;
                 }
-                let result = append(db, &entries).map_err(std::io::Error::other);
+                let result = disturbed(|| append(db, &entries)).await.map_err(std::io::Error::other);
                 // Durable, but nobody knows yet.
                 eddyline_env::failpoint::hit("meta.log_appended");
                 done.log_io_completed(result);
@@ -205,7 +213,7 @@ async fn write_loop(db: Database, mut queue: mpsc::Receiver<Write>) {
                 }),
             ),
             Write::Put { key, value, done } => {
-                finish(done, transact(db, true, |_, meta| meta.insert(key, seal(&value).as_slice()).map(|_| ())));
+                finish(done, disturbed(|| transact(db, true, |_, meta| meta.insert(key, seal(&value).as_slice()).map(|_| ()))).await);
             }
         }
     }
@@ -213,6 +221,13 @@ async fn write_loop(db: Database, mut queue: mpsc::Receiver<Write>) {
     if let Some(done) = closing {
         finish(done, Ok(()));
     }
+}
+
+/// In a simulation a write may be slow, and may fail before or after it reaches the disk.
+async fn disturbed(write: impl FnOnce() -> std::result::Result<(), redb::Error>) -> std::result::Result<(), redb::Error> {
+    simulation::disturb("log.write").await?;
+    write()?;
+    Ok(simulation::disturb("log.fsync").await?)
 }
 
 fn append(db: &Database, entries: &[(u64, Vec<u8>)]) -> std::result::Result<(), redb::Error> {

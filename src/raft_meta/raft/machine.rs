@@ -9,7 +9,7 @@ use crate::cluster::feed::Applied;
 use crate::command::Command;
 use crate::state::MetaState;
 use eddyline_protocol::codec;
-use eddyline_types::{Error, Result};
+use eddyline_types::Result;
 use openraft::storage::RaftStateMachine;
 use openraft::{
     AnyError, BasicNode, Entry, EntryPayload, LogId, RaftSnapshotBuilder, Snapshot, SnapshotMeta, StorageError, StorageIOError,
@@ -63,8 +63,7 @@ impl Machine {
             feed,
         };
         if let Some(bytes) = snapshot {
-            let (meta, state): (Meta, Vec<u8>) =
-                codec::decode(&bytes).map_err(|e| Error::corruption(format!("meta snapshot is damaged: {e}")))?;
+            let (meta, state): (Meta, Vec<u8>) = codec::decode(&bytes).map_err(|e| codec::unreadable("meta snapshot", e))?;
             this.load(&meta, &state)?;
             *this.current.lock() = Some((meta, Arc::new(state)));
         }
@@ -72,7 +71,7 @@ impl Machine {
     }
 
     fn load(&mut self, meta: &Meta, state: &[u8]) -> Result<()> {
-        self.state = MetaState::decode(state).map_err(|e| Error::corruption(format!("meta snapshot is damaged: {e}")))?;
+        self.state = MetaState::decode(state).map_err(|e| codec::unreadable("meta snapshot", e))?;
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
         self.publish.send_replace(Arc::new(self.state.clone()));

@@ -62,9 +62,7 @@ pub struct RaftSettings {
     pub has_others: bool,
     /// Entries after which a snapshot is made.
     pub snapshot_after: u64,
-    /// Longest wait for a write.
-    pub write_timeout: Duration,
-    /// Longest wait for a leader at the start.
+    /// Longest wait for a leader at the start, if there are other members.
     pub election_timeout: Duration,
 }
 
@@ -77,7 +75,6 @@ impl Default for RaftSettings {
             founds: Some(BTreeMap::from([(1, "127.0.0.1:4568".to_owned())])),
             has_others: false,
             snapshot_after: 2000,
-            write_timeout: Duration::from_secs(30),
             election_timeout: Duration::from_secs(20),
         }
     }
@@ -106,6 +103,9 @@ const ELECTION_MAX_MS: u64 = 600;
 const LEAD_PAUSE: Duration = Duration::from_millis(100);
 /// Without a word from a majority for so long a leader stops deciding.
 const ALONE_MS: u64 = 2_000;
+
+/// A write that takes longer is logged.
+const SLOW_WRITE: Duration = Duration::from_secs(10);
 
 /// One member of the Raft group.
 pub struct RaftNode {
@@ -270,19 +270,32 @@ impl RaftNode {
             self.raft.ensure_linearizable().await.map_err(|e| Error::unavailable(format!("meta cannot confirm its leadership: {e}")))?;
             Ok(self.figures().term)
         };
+        if !self.settings.has_others {
+            // Only the disk can delay it.
+            return lead.await;
+        }
         eddyline_env::clock::timeout(self.settings.election_timeout, lead)
             .await
             .unwrap_or_else(|| Err(Error::unavailable("no meta leader was elected in time")))
     }
 
-    /// Writes a command; returns its outcomes when it is durable and applied here.
+    /// Writes a command; returns its outcomes when it is durable and applied here. A slow disk is waited for as long as this node leads.
+    /// After an error the command may still take effect.
     pub async fn write(&self, command: &Command) -> Result<Vec<Outcome>> {
         if eddyline_env::failpoint::hit("meta.before_write") {
             return Err(Error::unavailable("fail point meta.before_write"));
         }
         let bytes = CommandBytes(command.encode()?);
         let _not_handed_over = self.writes.read().await;
-        let written = eddyline_env::clock::timeout(self.settings.write_timeout, self.raft.client_write(bytes)).await;
+        let mut write = std::pin::pin!(self.raft.client_write(bytes));
+        let written = loop {
+            let written = clock::timeout(SLOW_WRITE, &mut write).await;
+            let now = self.figures();
+            if written.is_some() || (now.term, now.leader) != (command.term, Some(self.node())) {
+                break written;
+            }
+            tracing::warn!("a write to the meta log has been waiting for over {SLOW_WRITE:?}");
+        };
         if eddyline_env::failpoint::hit("meta.after_write") {
             return Err(Error::unavailable("fail point meta.after_write"));
         }
@@ -293,9 +306,18 @@ impl RaftNode {
                 let leader = to.leader_node.map_or_else(|| "unknown".to_owned(), |n| n.addr);
                 Err(interrupted().with_detail(format!("The leader is {leader}.")))
             }
+            // The next leader knows the outcome.
+            Some(Err(e)) if self.settings.has_others => Err(interrupted().with_detail(e.to_string())),
             Some(Err(e)) => Err(Error::unavailable(format!("meta cannot write its log: {e}"))),
-            None => Err(Error::unavailable("meta cannot write its log: no answer in time")),
+            None => Err(interrupted()),
         }
+    }
+
+    /// Returns when Raft has stopped, as it does after any I/O error of its log. Only reopening the log tells what is durable.
+    pub async fn wait_stopped(&self) -> Error {
+        let mut metrics = self.raft.metrics();
+        let cause = metrics.wait_for(|m| m.running_state.is_err()).await.ok().and_then(|m| m.running_state.clone().err());
+        fatal(&cause.unwrap_or(openraft::error::Fatal::Stopped))
     }
 
     /// The state after the newest applied entry; changes are seen by all receivers.

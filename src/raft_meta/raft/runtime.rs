@@ -29,7 +29,7 @@ impl AsyncRuntime for Runtime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        Tokio::spawn(future)
+        if eddyline_env::simulation::is_on() { eddyline_env::spawn::task("raft", future) } else { Tokio::spawn(future) }
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {

@@ -28,6 +28,7 @@ pub(crate) fn relation(name: &str, reads: &[ObjectId]) -> Relation {
         function: None,
         index: None,
         subscription: None,
+        needs_migration: false,
     }
 }
 

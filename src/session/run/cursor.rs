@@ -189,7 +189,7 @@ pub(crate) async fn declare(
     cancel.check()?;
     let schema = outcome.schema.ok_or_else(|| Error::internal("a query has no columns"))?;
     session.cursors.insert(name.to_owned(), Cursor::new(schema, outcome.rows, options, session.account.charge()));
-    Ok(Outcome::done(Tag::Plain("DECLARE CURSOR".into())))
+    Ok(Outcome::done(Tag::Plain("DECLARE CURSOR".into())).with_notices(outcome.notices))
 }
 
 /// FETCH and MOVE.

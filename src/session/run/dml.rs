@@ -107,7 +107,8 @@ async fn run_once(session: &mut Session, dml: &Dml, parameters: &[ArrayRef], can
                 Some(batch) => Outcome::batch(tag, batch),
                 None => Outcome::done(tag),
             }
-            .at(epoch));
+            .at(epoch)
+            .with_notices(query::stale_warnings(&point, &reads)));
         }
     }
     Err(Error::new(ErrorKind::Conflict, SqlState::SERIALIZATION_FAILURE, "could not serialize access due to concurrent update")
@@ -190,7 +191,11 @@ async fn upsert(
     }
     let epoch = write(session, &relation, &desc, done.changes, locks, cancel).await?;
     let tag = Tag::Affected("INSERT", done.affected);
-    Ok(done.returning.map_or_else(|| Outcome::done(tag.clone()), |batch| Outcome::batch(tag.clone(), batch)).at(epoch))
+    Ok(done
+        .returning
+        .map_or_else(|| Outcome::done(tag.clone()), |batch| Outcome::batch(tag.clone(), batch))
+        .at(epoch)
+        .with_notices(query::stale_warnings(&point, reads)))
 }
 
 /// Whether new rows go in without a lock: very many, outside a block. They are not computed from others, and must not keep other loads out.

@@ -17,6 +17,8 @@ pub struct Found {
     pub rows: RecordBatch,
     /// When they were so.
     pub epoch: Option<Epoch>,
+    /// A warning if the relation is quarantined.
+    pub notices: Vec<crate::Notice>,
 }
 
 /// Whether rows of a relation can be found so: it has a key of columns that can be seen, and keeps its rows by it.
@@ -62,11 +64,11 @@ pub(crate) async fn lookup(
     let keys = reader.desc().key_codec()?.encode(&in_order, count)?;
     let (places, rows) = cancel.race(reader.get(&keys, columns)).await?;
     let is_asked = |place: &usize| key.iter().all(|column| !column.is_null(*place));
-    let epoch = Some(reader.epoch());
+    let (epoch, notices) = (Some(reader.epoch()), query::stale_warnings(&point, &[relation.id]));
     if places.iter().all(is_asked) {
-        return Ok(Some(Found { places, rows, epoch }));
+        return Ok(Some(Found { places, rows, epoch, notices }));
     }
     let kept: arrow::array::BooleanArray = places.iter().map(|place| Some(is_asked(place))).collect();
     let rows = arrow::compute::filter_record_batch(&rows, &kept)?;
-    Ok(Some(Found { places: places.into_iter().filter(is_asked).collect(), rows, epoch }))
+    Ok(Some(Found { places: places.into_iter().filter(is_asked).collect(), rows, epoch, notices }))
 }

@@ -1,12 +1,12 @@
 //! SELECT: waits for what the session itself wrote, pins a read point, and goes to the point read or to the query engine.
 
-use crate::outcome::{Outcome, Tag};
+use crate::outcome::{Notice, Outcome, Tag};
 use crate::run::{dml, settings};
 use crate::session::Session;
 use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
 use eddyline_env::clock;
-use eddyline_protocol::Catalog;
 use eddyline_protocol::frontier::Frontier;
+use eddyline_protocol::{Catalog, JobStatus};
 use eddyline_serving::query::scalars;
 use eddyline_serving::{Cancel, Freshness, PointRead, Profile, QueryRun, ReadPoint};
 use eddyline_sql::statement::{Lookup, LookupValue, SelectQuery};
@@ -44,15 +44,31 @@ async fn profiled(
     }
     let point = pin(session, &select.reads, cancel).await?;
     let epoch = epoch_of(&point, &select.reads);
+    let warnings = stale_warnings(&point, &select.reads);
     if let Some(lookup) = select.lookup.as_ref().filter(|lookup| is_readable(&point, lookup.relation)) {
         let batch = cancel.race(point_read(session, &point, lookup, parameters)).await?;
         let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
         let batch = RecordBatch::try_new_with_options(select.query.output.clone(), batch.columns().to_vec(), &options)?;
-        return Ok(Outcome::batch(Tag::Rows(select.tag), batch).at(epoch));
+        return Ok(Outcome::batch(Tag::Rows(select.tag), batch).at(epoch).with_notices(warnings));
     }
     let run = QueryRun { query: &select.query, parameters, cancel, optimize: session.variables.is_on("eddy_optimizer"), profile };
     let rows = Box::pin(session.frontend.serving().query(&point, run)).await?;
-    Ok(Outcome::rows(Tag::Rows(select.tag), rows.schema, rows.rows).at(epoch))
+    Ok(Outcome::rows(Tag::Rows(select.tag), rows.schema, rows.rows).at(epoch).with_notices(warnings))
+}
+
+/// A warning for each quarantined relation that is read, with the time of its rows.
+pub(crate) fn stale_warnings(point: &ReadPoint, reads: &[ObjectId]) -> Vec<Notice> {
+    let catalog = point.catalog();
+    let warning = |id: &ObjectId| {
+        catalog.jobs.get(&JobId::from(*id)).filter(|job| matches!(job.status, JobStatus::Quarantined { .. }))?;
+        // A stale index is not used.
+        let relation = catalog.relations.get(id).filter(|relation| relation.index.is_none())?;
+        let millis = point.committed(*id).millis().max(relation.created_ms);
+        let time = chrono::DateTime::from_timestamp_millis(millis as i64)?.format("%Y-%m-%d %H:%M:%S%.3f+00");
+        let (kind, name) = (relation.kind.name(), &relation.name);
+        Some(Notice::warning("01000", format!("{kind} \"{name}\" is quarantined; its rows are as of {time} (see eddy_catalog.jobs)")))
+    };
+    reads.iter().filter_map(warning).collect()
 }
 
 /// Whether a relation has what a lookup wants: always, but for an index that is not level with its table.

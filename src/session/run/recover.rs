@@ -26,7 +26,7 @@ pub(crate) async fn recover(session: &mut Session, cancel: &Cancel) -> Result<Ou
 }
 
 /// What is quarantined still, with all that reads it. What hangs together is one group, in the order in which it was made.
-fn left(catalog: &Catalog) -> Vec<Vec<ObjectId>> {
+pub(crate) fn left(catalog: &Catalog) -> Vec<Vec<ObjectId>> {
     let mut groups: Vec<BTreeSet<ObjectId>> = vec![];
     // Those that were replaced a moment ago are on their way out.
     let is_replaced = |job: &Job| catalog.relations.get(&job.id.into()).is_none_or(|r| r.schema_name.starts_with(TEMPORARY));

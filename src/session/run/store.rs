@@ -45,11 +45,6 @@ pub(crate) async fn compact(session: &Session, cancel: &Cancel) -> Result<Outcom
 pub(crate) async fn back_up(session: &Session, name: Option<&str>, cancel: &Cancel) -> Result<Outcome> {
     let name = name.map_or_else(|| chrono::Utc::now().format("%Y%m%dT%H%M%SZ").to_string(), str::to_owned);
     let (store, coordinator) = (session.frontend.serving().store().clone(), session.frontend.coordinator().clone());
-    let made = cancel
-        .race(async {
-            let (version, state) = coordinator.backup().await?;
-            store.back_up(&name, &version, state).await
-        })
-        .await?;
+    let made = cancel.race(store.back_up(&name, || coordinator.backup())).await?;
     texts("BACKUP", &BACKUP, vec![vec![name], vec![made.objects.len().to_string()], vec![made.bytes.to_string()]])
 }

@@ -78,6 +78,7 @@ impl Binder<'_> {
             function: None,
             index: None,
             subscription: None,
+            needs_migration: false,
         }
     }
 

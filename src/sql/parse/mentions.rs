@@ -93,7 +93,7 @@ impl Iterator for Words<'_> {
             match bytes[self.at] {
                 b'\'' => self.at += quoted(rest, '\''),
                 b'-' if rest.starts_with("--") => self.at += rest.find('\n').unwrap_or(rest.len()),
-                b'/' if rest.starts_with("/*") => self.at += rest.find("*/").map_or(rest.len(), |i| i + 2),
+                b'/' if rest.starts_with("/*") => self.at += comment(rest.as_bytes()),
                 b'"' => {
                     let length = quoted(rest, '"');
                     self.at += length;
@@ -109,6 +109,19 @@ impl Iterator for Words<'_> {
         }
         None
     }
+}
+
+/// Bytes of a block comment. Comments nest.
+fn comment(text: &[u8]) -> usize {
+    let (mut depth, mut at) = (1, 2);
+    while depth > 0 && at < text.len() {
+        (depth, at) = match text[at..] {
+            [b'/', b'*', ..] => (depth + 1, at + 2),
+            [b'*', b'/', ..] => (depth - 1, at + 2),
+            _ => (depth, at + 1),
+        };
+    }
+    at
 }
 
 /// Bytes of a quoted piece, both quotes included.

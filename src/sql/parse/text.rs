@@ -4,11 +4,16 @@ use eddyline_types::{Error, SqlState};
 use sqlparser::parser::ParserError;
 use sqlparser::tokenizer::{Location, TokenWithSpan, TokenizerError};
 
+/// Characters between two indexed ones: a position costs a scan of at most so many, however long its line is.
+const STRIDE: usize = 64;
+
 /// Where lines start, to turn the parser's lines and columns into offsets.
 #[derive(Debug)]
 pub(crate) struct Positions {
-    /// Per line: characters and bytes before it.
-    lines: Vec<(u32, usize)>,
+    /// Per line: characters before it.
+    lines: Vec<u32>,
+    /// The byte offset of every [`STRIDE`]th character.
+    marks: Vec<usize>,
     /// All characters.
     chars: u32,
     text: String,
@@ -16,15 +21,16 @@ pub(crate) struct Positions {
 
 impl Positions {
     pub(crate) fn new(text: &str) -> Self {
-        let mut lines = vec![(0, 0)];
+        let mut lines = vec![0];
         let mut chars = 0;
-        for (byte, c) in text.char_indices() {
+        for c in text.chars() {
             chars += 1;
             if c == '\n' {
-                lines.push((chars, byte + 1));
+                lines.push(chars);
             }
         }
-        Positions { lines, chars, text: text.to_string() }
+        let marks = text.char_indices().map(|(byte, _)| byte).chain([text.len()]).step_by(STRIDE).collect();
+        Positions { lines, marks, chars, text: text.to_string() }
     }
 
     /// 1-based character position of a line and column.
@@ -36,25 +42,22 @@ impl Positions {
     pub(crate) fn of_line_column(&self, line: u64, column: u64) -> u32 {
         let end = self.chars + 1;
         match line.checked_sub(1).and_then(|l| self.lines.get(l as usize)) {
-            Some((chars, _)) if column > 0 => (chars + column as u32).min(end),
+            Some(chars) if column > 0 => (chars + column as u32).min(end),
             _ => end,
         }
     }
 
     /// Byte offset of a line and column.
     pub(crate) fn byte_of(&self, location: Location) -> usize {
-        let Some((_, start)) = location.line.checked_sub(1).and_then(|l| self.lines.get(l as usize)) else {
-            return self.text.len();
-        };
-        let column = location.column.saturating_sub(1) as usize;
-        self.text[*start..].char_indices().nth(column).map_or(self.text.len(), |(byte, _)| start + byte)
+        let before = self.of_line_column(location.line, location.column.max(1)) as usize - 1;
+        let start = self.marks[before / STRIDE];
+        self.text[start..].char_indices().nth(before % STRIDE).map_or(self.text.len(), |(byte, _)| start + byte)
     }
 
     /// Characters before a byte offset.
     pub(crate) fn chars_before(&self, byte: usize) -> u32 {
-        let line = self.lines.partition_point(|(_, start)| *start <= byte) - 1;
-        let (chars, start) = self.lines[line];
-        chars + self.text[start..byte].chars().count() as u32
+        let mark = self.marks.partition_point(|start| *start <= byte) - 1;
+        (mark * STRIDE + self.text[self.marks[mark]..byte].chars().count()) as u32
     }
 }
 

@@ -98,6 +98,9 @@ pub(crate) fn decode_tail(tail: &[u8]) -> Result<(u32, u32), String> {
     if reader.bytes != MAGIC {
         return Err("the magic bytes at its end are missing".into());
     }
+    if version > VERSION {
+        return Err(format!("it {} (format version {version}; this release reads {VERSION})", eddyline_protocol::codec::NEWER));
+    }
     if version != VERSION {
         return Err(format!("format version {version} is not known (this program reads {VERSION})"));
     }

@@ -78,8 +78,11 @@ impl SstFile {
     }
 
     fn corrupt(&self, what: impl std::fmt::Display) -> Error {
-        Error::corruption(format!("object \"{}\" is damaged: {what}", self.info.object))
-            .with_hint("Restore the object from a copy; `eddyline ctl store verify` lists all that are damaged.")
+        let error = eddyline_protocol::codec::unreadable(format_args!("object \"{}\"", self.info.object), what);
+        if error.hint().is_some() {
+            return error;
+        }
+        error.with_hint("Restore the object from a copy; `eddyline ctl store verify` lists all that are damaged.")
     }
 
     /// A missing object of a version is damage too, not a user's mistake.

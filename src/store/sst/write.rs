@@ -217,16 +217,3 @@ pub(crate) fn join(blocks: &[Block]) -> Result<Block> {
         .then(|| blocks.iter().flat_map(|b| (0..b.len()).map(|row| b.is_tombstone(row))).collect());
     Ok(Block { keys, epochs, tombstones, rows })
 }
-
-/// A name that no other object ever had: the time sorts listings, the random part makes it unique.
-pub(crate) fn object_name() -> String {
-    format!("{FOLDER}{:012x}-{:016x}.sst", eddyline_env::clock::unix_millis(), eddyline_env::random::next_u64())
-}
-
-/// The folder of all files of the store.
-pub(crate) const FOLDER: &str = "sst/";
-
-/// When an object was made, by its name; 0 if the name does not tell.
-pub(crate) fn object_time_ms(name: &str) -> u64 {
-    name.strip_prefix(FOLDER).and_then(|n| n.get(..12)).and_then(|t| u64::from_str_radix(t, 16).ok()).unwrap_or(0)
-}

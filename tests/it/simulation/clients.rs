@@ -35,7 +35,7 @@ const VIEWS: [(&str, &str); 3] = [
     ("both", "SELECT a.id, count(*) AS rows, max(a.balance) AS balance FROM accounts a JOIN log l ON l.part = a.id GROUP BY a.id"),
 ];
 
-struct Client<'h> {
+pub struct Client<'h> {
     name: String,
     session: Session,
     history: &'h History,
@@ -44,7 +44,7 @@ struct Client<'h> {
 type Rows = Vec<Vec<String>>;
 
 impl<'h> Client<'h> {
-    async fn connect(name: String, frontend: &Frontend, history: &'h History) -> Result<Self> {
+    pub async fn connect(name: String, frontend: &Frontend, history: &'h History) -> Result<Self> {
         let (user, database, peer) = ("root".into(), "dev".into(), name.clone());
         let session = frontend.open(SessionOptions { protocol: Protocol::Postgres, user, database, peer, settings: vec![] })?;
         let mut client = Client { name, session, history };
@@ -53,7 +53,7 @@ impl<'h> Client<'h> {
     }
 
     /// Statements as psql sends them; the rows of the last one.
-    async fn query(&mut self, sql: &str) -> Result<Rows> {
+    pub async fn query(&mut self, sql: &str) -> Result<Rows> {
         self.session.begin_text();
         let done = self.statements(sql).await;
         let ended = self.session.end_text().await;
@@ -208,6 +208,11 @@ impl<'h> Client<'h> {
         }
         for (view, query) in VIEWS {
             self.differences(view, query).await?;
+        }
+        let problems = self.query("VERIFY STORE").await?;
+        if !problems.is_empty() {
+            // A lagging node may have verified an old version. Real damage stays, and the world then fails for lack of progress.
+            return Err(Error::unavailable(format!("the store has problems: {problems:?}")));
         }
         let left = self.query("SELECT name, status FROM eddy_catalog.jobs WHERE status <> 'running'").await?;
         // After a fault of the store they start again in a moment.

@@ -2,8 +2,11 @@
 
 use async_trait::async_trait;
 use eddyline_rpc::transport::{Listener, Network, Socket};
-use std::io::Result;
+use std::collections::BTreeMap;
+use std::io::{ErrorKind, Result};
 use std::net::SocketAddr;
+use std::sync::Arc;
+use tokio::sync::mpsc;
 use turmoil::net::{TcpListener, TcpStream};
 
 pub struct Simulated;
@@ -30,5 +33,41 @@ impl Listener for Accepting {
 
     fn address(&self) -> Result<SocketAddr> {
         self.0.local_addr()
+    }
+}
+
+/// A network of in-memory pipes, for worlds that run in one runtime. A node listens at its own address, whatever it binds to.
+pub struct Pipes {
+    pub own: String,
+    pub listeners: PipeListeners,
+}
+
+pub type PipeListeners = Arc<parking_lot::Mutex<BTreeMap<String, mpsc::UnboundedSender<Socket>>>>;
+
+struct PipeListener(tokio::sync::Mutex<mpsc::UnboundedReceiver<Socket>>);
+
+#[async_trait]
+impl Network for Pipes {
+    async fn connect(&self, address: &str) -> Result<Socket> {
+        let (near, far) = tokio::io::duplex(1 << 16);
+        self.listeners.lock().get(address).and_then(|listener| listener.send(Box::new(far)).ok()).ok_or(ErrorKind::ConnectionRefused)?;
+        Ok(Box::new(near))
+    }
+
+    async fn listen(&self, _: &str) -> Result<Box<dyn Listener>> {
+        let (sender, receiver) = mpsc::unbounded_channel();
+        self.listeners.lock().insert(self.own.clone(), sender);
+        Ok(Box::new(PipeListener(receiver.into())))
+    }
+}
+
+#[async_trait]
+impl Listener for PipeListener {
+    async fn accept(&self) -> Result<(Socket, SocketAddr)> {
+        Ok((self.0.lock().await.recv().await.ok_or(ErrorKind::BrokenPipe)?, self.address()?))
+    }
+
+    fn address(&self) -> Result<SocketAddr> {
+        Ok(([127, 0, 0, 1], 0).into())
     }
 }

@@ -2,14 +2,16 @@
 
 use super::clients;
 use super::history::History;
+use super::io_faults::IoFaults;
 use super::network::Simulated;
-use eddyline::Core;
 use eddyline::config::{ClusterConfig, Config};
-use eddyline_env::{clock, spawn};
+use eddyline::{Core, Infrastructure};
+use eddyline_env::spawn;
 use eddyline_objects::Objects;
 use eddyline_protocol::node::Role;
 use eddyline_rpc::Transport;
-use std::path::Path;
+use futures::FutureExt;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,10 +27,8 @@ pub const NODES: [(&str, Role); 8] = [
     ("frontend2", Role::Frontend),
 ];
 const PORT: u16 = 4568;
-/// Whoever runs a node starts it again when it could not start.
-const RESTART_PAUSE: Duration = Duration::from_millis(500);
 
-fn config(dir: &Path) -> Config {
+pub fn config(dir: &Path) -> Config {
     let nowhere = ([127, 0, 0, 1], 0).into();
     Config {
         data_dir: dir.to_owned(),
@@ -58,8 +58,15 @@ fn config(dir: &Path) -> Config {
 }
 
 /// A node from its start until it is killed. Its disk is `dir`.
-pub async fn run(name: &'static str, role: Role, dir: &Path, objects: Objects, history: Arc<History>) -> turmoil::Result {
-    std::fs::create_dir_all(dir)?;
+pub async fn run(
+    name: &'static str,
+    role: Role,
+    dir: PathBuf,
+    objects: Objects,
+    history: Arc<History>,
+    faults: Arc<IoFaults>,
+) -> turmoil::Result {
+    std::fs::create_dir_all(&dir)?;
     let cluster = ClusterConfig {
         roles: vec![role],
         meta: (1..=3).map(|i| format!("meta{i}:{PORT}")).collect(),
@@ -67,20 +74,26 @@ pub async fn run(name: &'static str, role: Role, dir: &Path, objects: Objects, h
         advertise: format!("{name}:{PORT}"),
         tls: None,
     };
-    let core = loop {
-        match Core::start(&config(dir), &cluster, objects.clone(), Transport::over(Arc::new(Simulated))).await {
-            Ok(core) => break core,
-            Err(error) => {
-                history.note(name, &format!("does not start: {error:#}"));
-                clock::sleep(RESTART_PAUSE).await;
-            }
-        }
+    let config = Config { cluster: Some(cluster), ..config(&dir) };
+    loop {
+        let exit = faults.run_process(name, serve(name, role, config.clone(), objects.clone(), history.clone()).boxed()).await;
+        history.note(name, &format!("exits: {exit}"));
+    }
+}
+
+/// One process; returns why it exits.
+async fn serve(name: &'static str, role: Role, config: Config, objects: Objects, history: Arc<History>) -> String {
+    let (garbage_interval, reader_grace) = (Duration::from_secs(2), Duration::from_secs(8));
+    let infrastructure = Infrastructure { objects, transport: Transport::over(Arc::new(Simulated)), garbage_interval, reader_grace };
+    let core = match Core::start(&config, infrastructure).await {
+        Ok(core) => core,
+        Err(error) => return format!("{error:#}"),
     };
     history.note(name, "runs");
     if role == Role::Frontend {
         // In a task, whose sessions end within the node's runtime.
         let (frontend, history) = (core.frontend().clone(), history.clone());
-        spawn::task("clients", async move { clients::run(name, &frontend, &history).await }).await?;
+        spawn::task("clients", async move { clients::run(name, &frontend, &history).await }).await.expect("the clients find nothing wrong");
     }
-    std::future::pending().await
+    core.halted().await.to_string()
 }

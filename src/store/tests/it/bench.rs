@@ -110,7 +110,8 @@ fn upload_compaction_scan_and_get() {
                 bench.install(&delta);
             }
             compact += cpu_nanos() - start;
-            bench.store.collect_garbage(std::future::ready(Ok(()))).await.unwrap();
+            crate::common::collect(&bench.store, epoch).await.unwrap();
+            bench.version = bench.store.snapshot().version().clone();
         }
         say("write", rows, put);
         say("upload", rows, upload);

@@ -5,11 +5,13 @@ use arrow::datatypes::{DataType, Field, Int64Type, Schema};
 use eddyline_env::failpoint::{self, Action};
 use eddyline_objects::Objects;
 use eddyline_protocol::TableWrite;
+use eddyline_protocol::fence::Fence;
 use eddyline_protocol::table::KeyColumn;
 use eddyline_protocol::{TableDesc, Version};
-use eddyline_store::{ScanOptions, Snapshot, Store, StoreConfig};
+use eddyline_store::{DeletionAuthority, ScanOptions, Snapshot, Store, StoreConfig};
 use eddyline_types::{Epoch, JobId, Result, TableId};
 use futures::TryStreamExt;
+use futures::future::BoxFuture;
 use rand::RngExt;
 use rand::rngs::SmallRng;
 use std::ops::Bound;
@@ -176,4 +178,36 @@ pub fn random_scan(
         }
     }
     (options, expected)
+}
+
+/// Meta's part in garbage collection.
+struct Decider<'a> {
+    store: &'a Store,
+    fence: Fence,
+}
+
+impl DeletionAuthority for Decider<'_> {
+    fn advance_fence(&self, compactions_below: u64) -> BoxFuture<'_, Result<()>> {
+        let next = self.store.snapshot().version().fenced(&Fence { compactions_below, ..self.fence.clone() });
+        self.store.install(Arc::new(next));
+        Box::pin(async { Ok(()) })
+    }
+
+    fn verify_ownership(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async { Ok(()) })
+    }
+}
+
+/// Collects garbage with the checkpoints up to an epoch closed.
+pub async fn collect(store: &Store, upto: u64) -> Result<usize> {
+    store.collect_garbage(&Decider { store, fence: Fence { checkpoints_upto: Epoch(upto), ..Fence::default() } }).await
+}
+
+/// Commits a delta as meta does, and installs the version.
+pub fn commit(store: &Store, delta: &eddyline_protocol::VersionDelta) -> Arc<Version> {
+    let before = store.snapshot().version().clone();
+    assert_eq!(before.fenced_file(delta), None);
+    let after = Arc::new(before.apply(delta).expect("its inputs exist"));
+    store.install(after.clone());
+    after
 }

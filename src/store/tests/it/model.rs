@@ -90,7 +90,10 @@ impl World {
             89..92 => {
                 let store = self.store.clone();
                 // What it leaves is taken by the next one.
-                let _ = self.unless_it_crashes(store.collect_garbage(std::future::ready(Ok(())))).await;
+                let upto = self.committed.iter().copied().min().unwrap_or(0);
+                let _ = self.unless_it_crashes(common::collect(&store, upto)).await;
+                self.version = store.snapshot().version().clone();
+                self.store.install(self.version.clone());
             }
             92..95 => self.hold(),
             95..97 => {
@@ -180,7 +183,7 @@ impl World {
         let store = self.store.clone();
         let Some(result) = self.unless_it_crashes(store.compact_once()).await else { return };
         match result {
-            Ok(Some(delta)) if self.chance(15) => self.store.abandon(&delta),
+            Ok(Some(_)) if self.chance(15) => self.store.abandon(),
             Ok(Some(delta)) => {
                 self.version = Arc::new(self.version.apply(&delta).expect("only compactions remove files, and one runs at a time"));
                 self.store.install(self.version.clone());
@@ -345,7 +348,10 @@ async fn run(seed: u64, steps: usize, fixture: Fixture, faulty: bool) {
     world.held.clear();
     world.discard(0);
     world.discard(1);
-    patiently(|| world.store.collect_garbage(std::future::ready(Ok(())))).await;
+    // The first pass cannot close compactions of the current version.
+    for _ in 0..2 {
+        patiently(|| common::collect(&world.store, u64::MAX)).await;
+    }
     let on_disk: BTreeSet<String> = world.fixture.objects.list("sst/").await.unwrap().into_iter().map(|o| o.name).collect();
     let named: BTreeSet<String> = world.version.files().map(|f| f.object.clone()).collect();
     if !faulty {
@@ -383,8 +389,7 @@ fn config() -> StoreConfig {
         block_cache_bytes: 40_000,
         shared_buffer_bytes: 1 << 20,
         file_size_bytes: 2_500,
-        garbage_age_ms: 0,
-        is_shared: false,
+        reader_grace: std::time::Duration::ZERO,
     }
 }
 

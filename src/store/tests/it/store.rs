@@ -11,7 +11,7 @@ use std::sync::Arc;
 const T: TableId = TableId(1);
 
 fn fixture(name: &str) -> Fixture {
-    let config = StoreConfig { garbage_age_ms: 0, ..StoreConfig::default() };
+    let config = StoreConfig::default();
     Fixture::new(&format!("memory://{name}"), config, vec![table_desc(1), table_desc(2)])
 }
 
@@ -24,8 +24,7 @@ async fn all(store: &Store, epoch: u64) -> Vec<i64> {
 }
 
 fn commit(store: &Store, version: &mut Arc<Version>, delta: &VersionDelta) {
-    *version = Arc::new(version.apply(delta).unwrap());
-    store.install(version.clone());
+    *version = common::commit(store, delta);
 }
 
 #[tokio::test]
@@ -168,38 +167,37 @@ async fn a_rollback_forgets_what_is_not_committed() {
     put(&store, 3, 1, Some(3));
     store.discard(&[T]);
     assert_eq!((all(&store, 9).await, store.buffered_bytes()), (vec![1], 0));
-    assert_eq!(store.collect_garbage(std::future::ready(Ok(()))).await.unwrap(), 1, "the upload that will not be committed");
-    put(&store, 2, 2, Some(5));
-    let delta = store.upload(&[T], Epoch(2)).await.unwrap();
+    assert_eq!(common::collect(&store, 3).await.unwrap(), 1, "the upload that will not be committed");
+    put(&store, 4, 2, Some(5));
+    let delta = store.upload(&[T], Epoch(4)).await.unwrap();
     commit(&store, &mut version, &delta);
-    assert_eq!(all(&store, 2).await, [1, 5]);
+    assert_eq!(all(&store, 4).await, [1, 5]);
 }
 
 #[tokio::test]
-async fn garbage_waits_for_readers_and_for_the_age_floor() {
+async fn garbage_waits_for_readers_and_for_the_fence() {
     let fixture = fixture("garbage");
     let (store, mut version) = (fixture.open(Arc::default()).await, Arc::default());
     for epoch in 1..=8 {
         put(&store, epoch, epoch as u8, Some(epoch as i64));
         let delta = store.upload(&[T], Epoch(epoch)).await.unwrap();
-        assert_eq!(store.collect_garbage(std::future::ready(Ok(()))).await.unwrap(), 0, "uploaded, not committed");
+        assert_eq!(common::collect(&store, epoch - 1).await.unwrap(), 0, "uploaded, not committed");
         commit(&store, &mut version, &delta);
     }
     let reader = store.snapshot();
     let delta = store.compact_once().await.unwrap().unwrap();
-    assert_eq!(store.collect_garbage(std::future::ready(Ok(()))).await.unwrap(), 0, "compacted, not committed");
+    assert_eq!(common::collect(&store, 8).await.unwrap(), 0, "compacted, not committed");
     assert!(store.compact_once().await.unwrap().is_none(), "one at a time");
     commit(&store, &mut version, &delta);
-    assert_eq!(store.collect_garbage(std::future::ready(Ok(()))).await.unwrap(), 0, "a reader holds the old version");
+    assert_eq!(common::collect(&store, 8).await.unwrap(), 0, "a reader holds the old version");
     assert_eq!(common::scan(&reader, 1, 8, ScanOptions::default()).await.unwrap().len(), 8);
     drop(reader);
-    assert_eq!(store.collect_garbage(std::future::ready(Ok(()))).await.unwrap(), 8);
-    let young = StoreConfig { garbage_age_ms: 60_000, ..StoreConfig::default() };
+    assert_eq!(common::collect(&store, 8).await.unwrap(), 8);
     fixture.objects.put("sst/orphan", bytes::Bytes::new()).await.unwrap();
-    let other = Store::open(fixture.objects.clone(), young, version.clone()).await.unwrap();
-    // The memory store tells no age and the name neither: only the floor of a store without one takes it.
-    let _ = other.collect_garbage(std::future::ready(Ok(()))).await.unwrap();
-    store.collect_garbage(std::future::ready(Ok(()))).await.unwrap();
+    let patient = StoreConfig { reader_grace: std::time::Duration::from_secs(60), ..StoreConfig::default() };
+    let other = Store::open(fixture.objects.clone(), patient, version.clone()).await.unwrap();
+    assert_eq!(common::collect(&other, 8).await.unwrap(), 0, "other nodes may be reading");
+    assert_eq!(common::collect(&store, 8).await.unwrap(), 1);
     assert_eq!(fixture.objects.list("sst/").await.unwrap().len(), 1);
     assert_eq!(all(&store, 8).await.len(), 8);
 }
@@ -216,7 +214,7 @@ async fn dropped_tables_leave_their_files() {
     assert!(delta.added.is_empty());
     commit(&store, &mut version, &delta);
     assert!(version.dropped.is_empty() && version.files().next().is_none());
-    assert_eq!(store.collect_garbage(std::future::ready(Ok(()))).await.unwrap(), 1);
+    assert_eq!(common::collect(&store, 8).await.unwrap(), 1);
 }
 
 #[tokio::test]
@@ -272,4 +270,45 @@ async fn an_upload_that_is_dropped_half_way_is_taken_back() {
         assert!(futures::poll!(&mut upload).is_pending());
     }
     assert_eq!(store.upload(&[T], Epoch(1)).await.unwrap().added[0].1.rows, 1);
+}
+
+/// A store with eight files, and the uncommitted compaction of them.
+async fn compacted(fixture: &Fixture) -> (Store, VersionDelta) {
+    let store = fixture.open(Arc::default()).await;
+    for epoch in 1..=8 {
+        put(&store, epoch, epoch as u8, Some(epoch as i64));
+        common::commit(&store, &store.upload(&[T], Epoch(epoch)).await.unwrap());
+    }
+    let delta = store.compact_once().await.unwrap().unwrap();
+    (store, delta)
+}
+
+#[tokio::test]
+async fn an_abandoned_compaction_is_fenced_before_its_files_are_deleted() {
+    let (store, delta) = compacted(&fixture("late")).await;
+    store.abandon();
+    let mut deleted = 0;
+    for _ in 0..2 {
+        deleted += common::collect(&store, 8).await.unwrap();
+        assert_eq!(store.snapshot().version().fenced_file(&delta).is_some(), deleted > 0);
+    }
+    assert_eq!(deleted, 1);
+}
+
+#[tokio::test]
+async fn a_backup_that_garbage_collection_overtakes_starts_again() {
+    let fixture = fixture("overtaken");
+    let (store, delta) = compacted(&fixture).await;
+    let delta = std::cell::Cell::new(Some(delta));
+    let snapshot = || async {
+        let version = store.snapshot().version().clone();
+        if let Some(delta) = delta.take() {
+            common::commit(&store, &delta);
+            assert_eq!(common::collect(&store, 8).await?, 8);
+        }
+        Ok((version, Vec::new()))
+    };
+    let backup = store.back_up("b", snapshot).await.unwrap();
+    assert_eq!(backup.objects.len(), 1);
+    eddyline_store::backup::check_restorable(&fixture.objects, &backup).await.unwrap();
 }

@@ -9,7 +9,7 @@ use eddyline_protocol::control::DmlSink;
 use eddyline_protocol::{chunk_bytes, codec};
 use eddyline_raft_meta::Meta;
 use eddyline_raft_meta::cluster::member::MemberService;
-use eddyline_rpc::{Handler, Local, Peer, Stream};
+use eddyline_rpc::{Handler, Hello, Local, Peer, Stream};
 use eddyline_types::{Error, ErrorKind, NodeId, ObjectId, Result, SqlState};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -48,6 +48,10 @@ impl Services {
 
 #[async_trait]
 impl Handler for Services {
+    fn admit(&self, other: &Hello) -> Result<()> {
+        self.member.as_ref().map_or(Ok(()), |member| member.admit(other))
+    }
+
     async fn call(&self, method: u32, payload: Bytes) -> Result<Bytes> {
         if method == WRITE {
             let (worker, changes) = (self.worker()?, chunk_bytes::decode_changes(&payload)?);

@@ -2,9 +2,9 @@
 //!
 //! The catalog's tables are read synchronously, meta answers asynchronously: a task keeps a copy that is at most a second old.
 
-use crate::cluster::{Figures, Nodes};
+use super::figures::Figures;
+use super::services::Nodes;
 use crate::config::Config;
-use crate::node::started_ms;
 use eddyline_actors::{OperatorDetail, ShardDetail, SinkDetail, SourceDetail, Worker};
 use eddyline_env::{clock, spawn};
 use eddyline_protocol::control::JobFigures;
@@ -54,7 +54,17 @@ impl NodeSystem {
         let stop = CancellationToken::new();
         spawn::task("system-state", refresh(meta.clone(), others, copy.clone(), stop.clone()));
         let settings = config.rows().into_iter().map(|(name, value)| SettingRow { name, value, source: String::new() }).collect();
-        NodeSystem { meta, worker, is_alone, store, copy, settings, address: config.pg_listen.to_string(), started_ms: started_ms(), stop }
+        NodeSystem {
+            meta,
+            worker,
+            is_alone,
+            store,
+            copy,
+            settings,
+            address: config.pg_listen.to_string(),
+            started_ms: clock::unix_millis(),
+            stop,
+        }
     }
 
     /// Ends the task.

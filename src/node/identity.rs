@@ -3,8 +3,8 @@
 //! The first meta node founds the cluster if its disk is empty and the store belongs to nobody. All others join. A node that lost its disk joins as a new one. The store is
 //! marked when the cluster is founded, so a new cluster is never founded over the files of another.
 
+use super::ownership::{mark, marks, restorable, restore, take_over};
 use crate::config::{ClusterConfig, Config};
-use crate::ownership::{mark, marks, take_over};
 use anyhow::{Context, Result, anyhow, bail};
 use eddyline_connect::Vault;
 use eddyline_env::{clock, random};
@@ -78,6 +78,10 @@ impl Identity {
         }
         let is_first = info.does(Role::Meta) && config.meta.first() == Some(&config.advertise);
         let restores = all.restore.clone().filter(|_| is_first);
+        if let Some(backup) = &restores {
+            // A mistake must not fence the running owner.
+            restorable(objects, backup).await.map_err(super::plain)?;
+        }
         let is_founding = is_first && (marked.is_empty() || restores.is_some());
         let (cluster, node) =
             if is_founding { (random::next_u64().max(1), NodeId(1)) } else { Self::join(objects, config, transport, info, wait).await? };
@@ -116,7 +120,11 @@ impl Identity {
 
     fn store(&self) -> Result<()> {
         let text = toml::to_string(&Stored { cluster: self.name(), node: self.node.0, restores: self.restores.clone() })?;
-        let written = std::fs::File::create(&self.file).and_then(|mut f| f.write_all(text.as_bytes()).and_then(|()| f.sync_all()));
+        let (temporary, directory) = (self.file.with_extension("new"), self.file.with_file_name("."));
+        let written = std::fs::File::create(&temporary)
+            .and_then(|mut f| f.write_all(text.as_bytes()).and_then(|()| f.sync_all()))
+            .and_then(|()| std::fs::rename(&temporary, &self.file))
+            .and_then(|()| std::fs::File::open(directory)?.sync_all());
         written.with_context(|| format!("cannot write {}", self.file.display()))
     }
 
@@ -130,10 +138,7 @@ impl Identity {
             // Kept in a file too: a backup does not have it.
             let key = Vault::key_of(&self.key).map_err(super::plain)?;
             match &self.restores {
-                Some(backup) => {
-                    let state = eddyline_store::backup::read(objects, backup).await.map_err(super::plain)?.state;
-                    meta.restore(state, self.cluster, key).await
-                }
+                Some(backup) => restore(objects, meta, backup, self.cluster, key).await,
                 None => meta.found(self.cluster, key).await,
             }
             .map_err(super::plain)?;
@@ -143,7 +148,7 @@ impl Identity {
         if node != self.node {
             bail!("the first node of a cluster is number 1, not {node}");
         }
-        mark(objects, self.cluster).await.map_err(super::plain)?;
+        mark(objects, self.cluster, &[]).await.map_err(super::plain)?;
         if self.restores.take().is_some() {
             self.store()?;
         }

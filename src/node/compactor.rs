@@ -1,0 +1,75 @@
+//! The compactor's lease, which one node holds at a time, and its calls to meta.
+
+use super::ownership::Ownership;
+use eddyline_actors::CompactorLease;
+use eddyline_env::clock;
+use eddyline_protocol::VersionDelta;
+use eddyline_raft_meta::Meta;
+use eddyline_store::DeletionAuthority;
+use eddyline_types::{NodeId, Result};
+use futures::future::BoxFuture;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+/// How often the lease is asked for: well within its time.
+const INTERVAL: Duration = Duration::from_secs(5);
+
+/// See the module's documentation.
+pub(super) struct LeaseHolder {
+    meta: Meta,
+    node: NodeId,
+    ownership: Arc<Ownership>,
+    /// 0: none.
+    lease: AtomicU64,
+}
+
+impl LeaseHolder {
+    pub(super) fn new(meta: Meta, node: NodeId, ownership: Arc<Ownership>) -> Self {
+        LeaseHolder { meta, node, ownership, lease: AtomicU64::new(0) }
+    }
+
+    /// Asks for the lease until it is dropped.
+    pub(super) async fn keep(self: Arc<Self>) {
+        loop {
+            if let Err(error) = self.renew().await {
+                tracing::info!(%error, "compactions wait for the meta group");
+                self.lease.store(0, Ordering::Release);
+            }
+            clock::sleep(INTERVAL).await;
+        }
+    }
+
+    async fn renew(&self) -> Result<()> {
+        let known = self.lease.load(Ordering::Acquire);
+        let granted = self.meta.lease_compactor(self.node, known).await?;
+        if granted != known {
+            self.lease.store(0, Ordering::Release);
+            // A commit under an earlier lease may be on its way through the log. The next compaction must be planned on its result.
+            self.meta.settle().await?;
+            self.lease.store(granted, Ordering::Release);
+        }
+        Ok(())
+    }
+}
+
+impl CompactorLease for LeaseHolder {
+    fn held(&self) -> Option<u64> {
+        Some(self.lease.load(Ordering::Acquire)).filter(|lease| *lease != 0 && self.ownership.is_held())
+    }
+
+    fn commit(&self, lease: u64, delta: VersionDelta) -> BoxFuture<'_, Result<bool>> {
+        // Taking a new lease settles an unknown outcome.
+        Box::pin(async move { self.meta.commit_compaction(lease, delta).await.inspect_err(|_| self.lease.store(0, Ordering::Release)) })
+    }
+}
+
+impl DeletionAuthority for LeaseHolder {
+    fn advance_fence(&self, compactions_below: u64) -> BoxFuture<'_, Result<()>> {
+        Box::pin(self.meta.advance_fence(compactions_below))
+    }
+
+    fn verify_ownership(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(self.ownership.verify())
+    }
+}

@@ -1,0 +1,255 @@
+//! The one assembly of the engines, for a standalone server and for every role of a cluster.
+//!
+//! Start: meta (it knows the committed version), the store over that version, the worker, compaction, sessions. It has no listeners, and
+//! reaches the object store and other nodes through what it is given, so a simulation runs many on one thread.
+
+use super::compactor::LeaseHolder;
+use super::connectors::{open_sink, open_source, tell_options};
+use super::locks::LockService;
+use super::ownership::Ownership;
+use super::queues::Queues;
+use super::startup::{Foundation, Peers};
+use super::system::NodeSystem;
+use super::{COMMIT_WAIT, memory, plain, retention};
+use crate::config::Config;
+use anyhow::{Context, Result};
+use eddyline_actors::{CompactionConfig, Worker, WorkerConfig};
+use eddyline_env::{clock, spawn};
+use eddyline_objects::Objects;
+use eddyline_protocol::Version;
+use eddyline_protocol::control::DmlSink;
+use eddyline_protocol::node::Role;
+use eddyline_raft_meta::Meta;
+use eddyline_raft_meta::cluster::attend::attend;
+use eddyline_rpc::Transport;
+use eddyline_session::tls::ServerTls;
+use eddyline_session::{Frontend, FrontendParts, Limits, MetaCoordinator};
+use eddyline_store::{Store, StoreConfig};
+use eddyline_types::{Error, NodeId};
+use futures::future::BoxFuture;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+
+/// How long the last checkpoint of a shutdown may take.
+const LAST_CHECKPOINT: Duration = Duration::from_secs(30);
+/// How long a compaction may take to notice that the node ends.
+const CLOSE_WAIT: Duration = Duration::from_secs(10);
+/// For other nodes to take over the shards of this one when it ends.
+const DRAIN_WAIT: Duration = Duration::from_secs(10);
+
+/// What a node runs on. A simulation replaces all of it.
+pub struct Infrastructure {
+    /// The object store.
+    pub objects: Objects,
+    /// The network between nodes.
+    pub transport: Transport,
+    /// Between two garbage collections.
+    pub garbage_interval: Duration,
+    /// In a cluster: see [`StoreConfig::reader_grace`].
+    pub reader_grace: Duration,
+}
+
+impl Infrastructure {
+    /// With the intervals of a real server.
+    pub fn new(objects: Objects, transport: Transport) -> Self {
+        let garbage_interval = CompactionConfig::default().garbage_interval;
+        Infrastructure { objects, transport, garbage_interval, reader_grace: Duration::from_secs(600) }
+    }
+}
+
+/// See the module's documentation.
+pub struct Core {
+    pub(super) node: NodeId,
+    pub(super) roles: Vec<Role>,
+    pub(super) meta: Meta,
+    ownership: Arc<Ownership>,
+    store: Store,
+    pub(super) worker: Option<Worker>,
+    frontend: Frontend,
+    system: Arc<NodeSystem>,
+    compaction: Option<CancellationToken>,
+    /// Ends the tasks of this node.
+    pub(super) stop: CancellationToken,
+    peers: Option<Peers>,
+}
+
+/// What the steps of a start share.
+struct Assembly<'a> {
+    config: &'a Config,
+    base: Foundation,
+    store: Store,
+    stop: CancellationToken,
+}
+
+impl Assembly<'_> {
+    fn has(&self, role: Role) -> bool {
+        self.base.roles.contains(&role)
+    }
+
+    fn background(&self, name: &'static str, task: BoxFuture<'static, ()>) {
+        spawn::task(name, self.stop.clone().run_until_cancelled_owned(task));
+    }
+
+    fn follow_meta(&self) {
+        let (meta, store) = (self.base.meta.clone(), self.store.clone());
+        store.keep_changes(meta.catalog().kept_changes(clock::unix_millis()));
+        self.background("followed-changes", Box::pin(retention::keep_changes(store.clone(), meta.clone())));
+        self.background("ownership", Box::pin(self.base.ownership.clone().watch()));
+        // A coordinator in this process installs versions itself.
+        if self.base.peers.is_some() {
+            self.background("show", Box::pin(async move { meta.show(store).await }));
+        }
+    }
+
+    async fn start_worker(&self) -> Result<Worker> {
+        let (config, store, Foundation { node, meta, vault, peers, .. }) = (self.config, &self.store, &self.base);
+        let mut settings = WorkerConfig {
+            backfill_rows: config.backfill_rows,
+            keeps_past: !config.time_travel_retention.is_zero(),
+            state_bytes: memory::state_share(config.memory_limit_bytes),
+            open_source: open_source(vault, meta),
+            open_sink: open_sink(vault, meta),
+            ..WorkerConfig::default()
+        };
+        match peers {
+            Some(peers) => (settings.node, settings.directory) = (*node, peers.nodes.clone()),
+            None => settings.arbiters = settings.arbiters.min(config.parallelism as usize),
+        }
+        // The worker never waits for meta; what is in flight is bounded by the barriers in flight.
+        let (events, for_meta) = mpsc::unbounded_channel();
+        if !self.has(Role::Compute) {
+            return Worker::start(WorkerConfig { arbiters: 1, ..settings }, store.clone(), events).map_err(plain);
+        }
+        let worker = Worker::start(settings, store.clone(), events).map_err(plain)?;
+        match peers {
+            Some(peers) => {
+                peers.services.set_worker(worker.clone(), LockService::new(worker.clone(), meta.clone(), store.clone()));
+                self.background("attend", Box::pin(attend(peers.leader.clone(), *node, Arc::new(worker.clone()), for_meta)));
+            }
+            None => meta.start(Arc::new(worker.clone()), for_meta, store.clone()).await.map_err(plain)?,
+        }
+        self.background("connector-options", Box::pin(tell_options(worker.clone(), meta.clone())));
+        self.background("memory", Box::pin(memory::watch(worker.clone(), store.clone(), config.memory_limit_bytes)));
+        Ok(worker)
+    }
+
+    fn start_compaction(&self, worker: &Worker, garbage_interval: Duration) -> CancellationToken {
+        let Foundation { node, meta, ownership, .. } = &self.base;
+        let lease = Arc::new(LeaseHolder::new(meta.clone(), *node, ownership.clone()));
+        self.background("compactor-lease", Box::pin(lease.clone().keep()));
+        self.background(
+            "error-retention",
+            Box::pin(retention::limit_errors(self.store.clone(), meta.clone(), self.config.error_retention)),
+        );
+        let retention = Some(self.config.time_travel_retention).filter(|r| !r.is_zero());
+        worker.start_compaction(CompactionConfig { retention, garbage_interval, ..CompactionConfig::default() }, lease)
+    }
+
+    fn start_sessions(&self, worker: Option<&Worker>) -> Result<(Frontend, Arc<NodeSystem>)> {
+        let (config, store, Foundation { node, meta, vault, peers, .. }) = (self.config, &self.store, &self.base);
+        let others = peers.as_ref().filter(|_| self.has(Role::Frontend)).map(|peers| peers.nodes.clone());
+        let system = Arc::new(NodeSystem::new(config, meta.clone(), worker.cloned(), store.clone(), others));
+        let dml: Arc<dyn DmlSink> = match peers {
+            Some(peers) => Arc::new(Queues::new(*node, meta.clone(), store.clone(), peers.nodes.clone())),
+            None => Arc::new(worker.context("a standalone server has a worker")?.clone()),
+        };
+        let limits = Limits {
+            query_memory_bytes: (config.memory_limit_bytes / 4) as usize,
+            client_memory_bytes: (config.memory_limit_bytes / 4) as usize,
+            session_defaults: config.session_defaults.clone(),
+            access: config.access.clone(),
+            ..Limits::default()
+        };
+        let parts = FrontendParts {
+            node: *node,
+            limits,
+            coordinator: Arc::new(MetaCoordinator::new(meta.clone(), COMMIT_WAIT)),
+            store: store.clone(),
+            dml,
+            system: system.clone(),
+            vault: vault.clone(),
+            tls: config.tls.clone().map(ServerTls::load).transpose().map_err(plain)?,
+        };
+        Ok((Frontend::new(parts).map_err(plain)?, system))
+    }
+}
+
+impl Core {
+    /// Starts the roles; returns when the node takes part. The error is one line for the user.
+    pub async fn start(config: &Config, infrastructure: Infrastructure) -> Result<Core> {
+        let base = Foundation::open(config, &infrastructure).await?;
+        let mut objects = infrastructure.objects;
+        if config.disk_cache_bytes > 0 {
+            objects = objects.with_disk_cache(&config.data_dir.join("cache"), config.disk_cache_bytes).await.map_err(plain)?;
+        }
+        let eighth = (config.memory_limit_bytes / 8) as usize;
+        // A standalone server knows all its readers.
+        let reader_grace = if base.peers.is_some() { infrastructure.reader_grace } else { Duration::ZERO };
+        let settings = StoreConfig { block_cache_bytes: eighth, shared_buffer_bytes: eighth, reader_grace, ..StoreConfig::default() };
+        let store = Store::open(objects, settings, base.meta.version()).await.map_err(plain)?;
+        let assembly = Assembly { config, base, store, stop: CancellationToken::new() };
+        assembly.follow_meta();
+        let compacts = assembly.has(Role::Compactor);
+        let worker = if compacts || assembly.has(Role::Compute) { Some(assembly.start_worker().await?) } else { None };
+        let compaction =
+            worker.as_ref().filter(|_| compacts).map(|worker| assembly.start_compaction(worker, infrastructure.garbage_interval));
+        let (frontend, system) = assembly.start_sessions(worker.as_ref())?;
+        frontend.drop_temporary(None);
+        if assembly.has(Role::Frontend) {
+            frontend.finish_upgrade().await.map_err(plain)?;
+        }
+        let Assembly { base: Foundation { node, roles, meta, ownership, peers, .. }, store, stop, .. } = assembly;
+        Ok(Core { node, roles, meta, ownership, store, worker, frontend, system, compaction, stop, peers })
+    }
+
+    /// Returns when the process must exit: its meta log cannot be written, or another server has taken over the object store.
+    pub async fn halted(&self) -> Error {
+        tokio::select! {
+            error = self.meta.wait_halted() => error,
+            error = self.ownership.wait_lost() => error,
+        }
+    }
+
+    /// The newest committed version that this node knows.
+    pub fn version(&self) -> Arc<Version> {
+        self.meta.version()
+    }
+
+    /// What the node's sessions share.
+    pub fn frontend(&self) -> &Frontend {
+        &self.frontend
+    }
+
+    /// Hands over what others can go on with. To be called first.
+    pub(super) async fn hand_over(&self) {
+        if self.peers.is_none() {
+            return;
+        }
+        if self.roles.contains(&Role::Compute)
+            && let Err(error) = self.meta.drain(self.node, DRAIN_WAIT).await
+        {
+            tracing::warn!(%error, "the shards of this node end with it, and start again elsewhere");
+        }
+        if self.roles.contains(&Role::Meta)
+            && let Err(error) = self.meta.step_down().await
+        {
+            tracing::warn!(%error, "the others have to find out that this node does not lead any more");
+        }
+    }
+
+    /// Ends this node's part. A standalone server writes a last checkpoint first.
+    pub(super) async fn shutdown(self) -> Result<()> {
+        self.compaction.iter().for_each(CancellationToken::cancel);
+        self.system.stop();
+        let ended = self.meta.shutdown(LAST_CHECKPOINT).await;
+        if let Some(worker) = &self.worker {
+            worker.shutdown().await;
+        }
+        if !self.store.close(CLOSE_WAIT).await {
+            tracing::warn!("a compaction did not end in time; its files are garbage");
+        }
+        ended.map_err(|error| plain(error.context("the last checkpoint failed")))
+    }
+}

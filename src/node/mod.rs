@@ -1,0 +1,234 @@
+//! A node: one process with some or all of the roles. A standalone server has all of them and no peers.
+//!
+//! This file adds the listeners to [`Core`], which assembles the engines. Reading order: `core`; `startup`, `identity` and `ownership` (whose
+//! the data directory and the object store are); `migration`; `compactor`; `services`, `queues`, `locks` and `figures` (calls between nodes);
+//! `connectors`, `memory`, `retention` and `system` (background tasks).
+
+mod compactor;
+mod connectors;
+mod core;
+mod figures;
+mod identity;
+mod locks;
+mod memory;
+mod migration;
+mod ownership;
+mod queues;
+mod retention;
+mod services;
+mod startup;
+mod system;
+
+pub use self::core::{Core, Infrastructure};
+
+use crate::config::Config;
+use anyhow::{Context, Result, anyhow};
+use eddyline_actors::Worker;
+use eddyline_env::{clock, spawn};
+use eddyline_objects::Objects;
+use eddyline_protocol::control::JobFigures;
+use eddyline_protocol::node::Role;
+use eddyline_rpc::{Tls, Transport};
+use eddyline_session::Frontend;
+use eddyline_types::SqlState;
+use std::fs::DirBuilder;
+use std::net::SocketAddr;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::Path;
+use std::time::Duration;
+
+/// How long the object store may take to show at start that it works.
+const STORE_PROBE: Duration = Duration::from_secs(10);
+/// The longest wait of a session for a commit.
+const COMMIT_WAIT: Duration = Duration::from_secs(300);
+/// How long a start waits for its jobs before it serves without them.
+const JOBS_READY: Duration = Duration::from_secs(30);
+
+/// A running node.
+pub struct Node {
+    config: Config,
+    core: Core,
+    /// Only frontends have one.
+    pgwire: Option<eddyline_pgwire::Server>,
+    http: eddyline_http::Server,
+}
+
+/// Figures of a domain's barriers since the start, for benchmarks.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct BarrierFigures {
+    /// Committed checkpoints among the newest barriers.
+    pub checkpoints: usize,
+    /// 99th percentile of injected to collected, milliseconds.
+    pub p99_ms: f64,
+}
+
+/// The process's runtime for I/O and everything that is not a shard.
+pub fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .thread_name("eddyline-io")
+        // A plan is as deep as its joins are many.
+        .thread_stack_size(spawn::DEEP_STACK_BYTES)
+        .enable_all()
+        .build()?;
+    spawn::install(runtime.handle().clone());
+    Ok(runtime)
+}
+
+/// Returns at Ctrl-C or SIGTERM.
+pub async fn wait_for_signal() {
+    let mut terminate = match tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate()) {
+        Ok(signal) => signal,
+        Err(error) => {
+            tracing::error!(%error, "cannot listen for SIGTERM");
+            return;
+        }
+    };
+    tokio::select! {
+        _ = terminate.recv() => {}
+        _ = tokio::signal::ctrl_c() => {}
+    }
+}
+
+impl Node {
+    /// Starts everything; returns when the node answers. The error is one line for the user.
+    pub async fn start(config: Config) -> Result<Node> {
+        eddyline_env::metrics::install();
+        create_data_dir(&config.data_dir)?;
+        let tls = config.cluster.as_ref().and_then(|cluster| cluster.tls.as_ref());
+        let tls = tls.map(|files| Tls::load(&files.certificate, &files.key, &files.authority)).transpose().map_err(plain)?;
+        let objects = Objects::open(&config.store_url).map_err(plain)?;
+        probe(&objects).await?;
+        let core = Core::start(&config, Infrastructure::new(objects, Transport::tcp(tls))).await?;
+        let pg_listen = core.roles.contains(&Role::Frontend).then_some(config.pg_listen);
+        guard(&config, core.frontend(), &pg_listen.into_iter().chain([config.http_listen]).collect::<Vec<_>>()).await?;
+        let mut pgwire = None;
+        if let Some(address) = pg_listen {
+            let stopped = core.stop.clone().cancelled_owned();
+            pgwire = Some(eddyline_pgwire::serve(&address.to_string(), core.frontend().clone(), stopped).await.map_err(plain)?);
+        }
+        let http = eddyline_http::serve(config.http_listen, core.frontend().clone(), &config.http_hosts, &config.http_origins)
+            .await
+            .map_err(plain)?;
+        if !core.meta.wait_ready(JOBS_READY).await {
+            tracing::warn!("some jobs do not run yet; see eddy_catalog.jobs");
+        }
+        Ok(Node { config, core, pgwire, http })
+    }
+
+    /// Returns when nothing can be decided any more (meta's log cannot be written), or may be (the store is another's): the process should end.
+    pub async fn halted(&self) -> eddyline_types::Error {
+        self.core.halted().await
+    }
+
+    /// Address of the Postgres wire; the configured one if the node is no frontend.
+    pub fn pg_address(&self) -> SocketAddr {
+        self.pgwire.as_ref().map_or(self.config.pg_listen, eddyline_pgwire::Server::address)
+    }
+
+    /// Address of HTTP.
+    pub fn http_address(&self) -> SocketAddr {
+        self.http.address()
+    }
+
+    /// What all sessions of the node share.
+    pub fn frontend(&self) -> &Frontend {
+        self.core.frontend()
+    }
+
+    /// Figures by job.
+    pub fn figures(&self) -> JobFigures {
+        self.core.worker.as_ref().map(Worker::figures).unwrap_or_default()
+    }
+
+    /// Figures of the newest barriers.
+    pub async fn barrier_figures(&self) -> BarrierFigures {
+        let barriers = self.core.meta.barriers().await.unwrap_or_default();
+        let mut collect_us: Vec<u64> = barriers.iter().map(|b| b.collect_us).collect();
+        collect_us.sort_unstable();
+        let at = collect_us.len().saturating_sub(1) * 99 / 100;
+        BarrierFigures {
+            checkpoints: barriers.iter().filter(|b| b.commit_us.is_some()).count(),
+            p99_ms: collect_us.get(at).map_or(0.0, |us| *us as f64 / 1000.0),
+        }
+    }
+
+    /// Tells where the node is, with a line to paste.
+    pub fn greet(&self) {
+        let (pg, is_alone) = (self.pg_address(), self.config.cluster.is_none());
+        let roles: Vec<String> = self.core.roles.iter().map(ToString::to_string).collect();
+        let node = if is_alone { String::new() } else { format!(" node {} ({})", self.core.node, roles.join(", ")) };
+        println!("eddyline {}{node} is ready; data in {}", env!("CARGO_PKG_VERSION"), self.config.data_dir.display());
+        if self.pgwire.is_some() {
+            println!("  Postgres  postgres://root@{pg}/dev");
+        }
+        println!("  HTTP      {}://{}", self.config.http_scheme(), self.http_address());
+        if is_alone {
+            println!("  psql -h {} -p {} -d dev -U root", pg.ip(), pg.port());
+        }
+    }
+
+    /// Stops listening, makes everything durable and ends all shards. An error: the last checkpoint did not come about (nothing
+    /// acknowledged is lost).
+    pub async fn shutdown(self) -> Result<()> {
+        self.core.hand_over().await;
+        self.core.stop.cancel();
+        self.core.frontend().shutdown();
+        if let Some(pgwire) = self.pgwire {
+            pgwire.join().await;
+        }
+        self.http.stop().await;
+        self.core.shutdown().await
+    }
+}
+
+/// An error as one line for the user.
+fn plain(error: eddyline_types::Error) -> anyhow::Error {
+    match error.hint() {
+        Some(hint) => anyhow!("{error}. {hint}"),
+        None => anyhow!("{error}"),
+    }
+}
+
+/// What is in it is for its owner only: a new one can be read by nobody else.
+fn create_data_dir(path: &Path) -> Result<()> {
+    let made = DirBuilder::new().recursive(true).mode(0o700).create(path);
+    made.with_context(|| format!("cannot create the data directory {}", path.display()))
+}
+
+/// Gives `root` its first password, and refuses to serve other machines while nobody needs one: whoever reaches the server would be its owner.
+async fn guard(config: &Config, frontend: &Frontend, addresses: &[SocketAddr]) -> Result<()> {
+    // A cluster that comes back needs no decision for that: it knows its users.
+    if let Some(password) = config.root_password.as_ref().filter(|_| !frontend.catalog().asks_for_passwords()) {
+        frontend.set_first_password(password).await.map_err(|e| anyhow!("root got no password: {e}"))?;
+    }
+    let Some(open) = addresses.iter().find(|address| !address.ip().is_loopback()) else { return Ok(()) };
+    if !frontend.is_open().await {
+        return Ok(());
+    }
+    if config.allow_anybody {
+        tracing::warn!("whoever reaches {open} may read and change everything: nobody needs a password");
+        return Ok(());
+    }
+    Err(anyhow!(
+        "{open} can be reached from other machines, and nobody needs a password: give root one with EDDYLINE_ROOT_PASSWORD=..., or say --allow-anybody"
+    ))
+}
+
+/// Refuses a store that says no. One that does not answer may come back: the node starts, and its jobs wait for it.
+async fn probe(objects: &Objects) -> Result<()> {
+    match clock::timeout(STORE_PROBE, objects.probe()).await {
+        Some(Ok(())) => Ok(()),
+        Some(Err(error)) if ![SqlState::IO_ERROR, SqlState::DISK_FULL, SqlState::CANNOT_CONNECT_NOW].contains(&error.sqlstate()) => {
+            Err(anyhow!("the object store cannot be used: {error}"))
+        }
+        Some(Err(error)) => {
+            tracing::warn!(%error, "the object store takes nothing at the moment; jobs wait for it");
+            Ok(())
+        }
+        None => {
+            tracing::warn!("the object store does not answer within {STORE_PROBE:?}; jobs wait for it");
+            Ok(())
+        }
+    }
+}

@@ -1,0 +1,232 @@
+//! Whose an object store is. The owner marks it, and a standalone server also records each start.
+//!
+//! A server with another identity, or with an old copy of the owner's data directory, is refused. A successor deletes its predecessor's mark
+//! or start before it reads a backup or writes a file; the predecessor checks both before it deletes files, and exits when they are replaced.
+
+use crate::config::Config;
+use eddyline_env::{clock, random};
+use eddyline_objects::Objects;
+use eddyline_protocol::fence::SST_FOLDER;
+use eddyline_raft_meta::Meta;
+use eddyline_store::backup;
+use eddyline_types::{Error, ErrorKind, Result, SqlState};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// The folder of the mark: an object with the owner's name.
+const MARK: &str = "cluster/";
+/// The folder of starts: an object with the number of the owner's newest one.
+const STARTS: &str = "starts/";
+/// In a data directory that was refused as an old copy: the number of that start.
+const REFUSED_START: &str = "refused-start";
+/// Between two checks, and before an unavailable store is tried again.
+const PAUSE: Duration = Duration::from_secs(2);
+/// Attempts at a step that a start cannot do without.
+const ATTEMPTS: usize = 5;
+
+fn object(folder: &str, number: u64) -> String {
+    format!("{folder}{number:016x}")
+}
+
+async fn numbers(objects: &Objects, folder: &str) -> Result<Vec<u64>> {
+    let listed = objects.list(folder).await?;
+    Ok(listed.iter().filter_map(|o| u64::from_str_radix(o.name.strip_prefix(folder)?, 16).ok()).collect())
+}
+
+/// Writes `number`, then deletes `earlier`. Those are listed before the write, so a delayed caller never deletes a successor's object.
+async fn replace(objects: &Objects, folder: &str, number: u64, earlier: &[u64]) -> Result<()> {
+    objects.put(&object(folder, number), format!("{number:016x}").into()).await?;
+    for other in earlier.iter().filter(|other| **other != number) {
+        objects.delete(&object(folder, *other)).await?;
+    }
+    Ok(())
+}
+
+/// Repeats an idempotent step whose request or reply may have been lost.
+async fn with_retries<T, F: Future<Output = Result<T>>>(step: impl Fn() -> F) -> Result<T> {
+    for _ in 1..ATTEMPTS {
+        match step().await {
+            Err(error) if error.kind() == ErrorKind::Unavailable => clock::sleep(PAUSE / 10).await,
+            done => return done,
+        }
+    }
+    step().await
+}
+
+fn refused(message: &str) -> Error {
+    Error::user(SqlState::OBJECT_IN_USE, message)
+}
+
+fn foreign() -> Error {
+    refused("the object store belongs to another database").with_hint("Use the data directory of that one, or an empty store.")
+}
+
+/// The owners that have marked a store: one, or none.
+pub(super) async fn marks(objects: &Objects) -> Result<Vec<u64>> {
+    with_retries(|| numbers(objects, MARK)).await
+}
+
+/// Marks a store in place of `predecessors`.
+pub(super) async fn mark(objects: &Objects, owner: u64, predecessors: &[u64]) -> Result<()> {
+    with_retries(|| replace(objects, MARK, owner, predecessors)).await?;
+    if marks(objects).await?.iter().all(|marked| *marked == owner) {
+        return Ok(());
+    }
+    objects.delete(&object(MARK, owner)).await?;
+    Err(refused("another database was founded in this object store at the same time"))
+}
+
+/// The state in a backup whose files all exist, and the version id to continue from.
+pub(super) async fn restorable(objects: &Objects, name: &str) -> Result<(Vec<u8>, u64)> {
+    let found = with_retries(|| backup::read(objects, name)).await?;
+    let first_version = with_retries(|| backup::check_restorable(objects, &found)).await?;
+    Ok((found.state, first_version))
+}
+
+/// Fences the store's previous owner.
+pub(super) async fn take_over(objects: &Objects, owner: u64) -> Result<()> {
+    mark(objects, owner, &marks(objects).await?).await
+}
+
+/// Takes over the store and continues from a backup. Until the takeover the previous owner may change backups, so it is read afterwards.
+pub(super) async fn restore(objects: &Objects, meta: &Meta, name: &str, owner: u64, key: Vec<u8>) -> Result<()> {
+    take_over(objects, owner).await?;
+    let (state, first_version) = restorable(objects, name).await?;
+    // Well above any start that the previous owner may be about to record.
+    let first_lead = with_retries(|| numbers(objects, STARTS)).await?.into_iter().max().unwrap_or(0) + 1000;
+    meta.restore(&state, first_version, first_lead, owner, key).await
+}
+
+#[derive(Clone)]
+enum Standing {
+    /// The store has been unavailable since the start.
+    Unknown,
+    Held,
+    Lost(Error),
+}
+
+/// A node's right to its object store.
+pub(super) struct Ownership {
+    objects: Objects,
+    meta: Meta,
+    /// Of a standalone server.
+    data_dir: Option<PathBuf>,
+    /// This process has tried to record its start: finding that number later means that only the reply was lost.
+    has_tried: AtomicBool,
+    standing: watch::Sender<Standing>,
+}
+
+impl Ownership {
+    fn new(objects: &Objects, meta: &Meta, data_dir: Option<PathBuf>, standing: Standing) -> Arc<Self> {
+        let (has_tried, standing) = (AtomicBool::new(false), watch::channel(standing).0);
+        Arc::new(Ownership { objects: objects.clone(), meta: meta.clone(), data_dir, has_tried, standing })
+    }
+
+    /// For a node that has found its cluster's mark.
+    pub(super) fn of_cluster(objects: &Objects, meta: &Meta) -> Arc<Self> {
+        Self::new(objects, meta, None, Standing::Held)
+    }
+
+    /// For a standalone server. An error: the store is not ours. An unavailable one is claimed later, by [`Ownership::watch`].
+    pub(super) async fn claim(objects: &Objects, meta: &Meta, config: &Config) -> Result<Arc<Self>> {
+        if let Some(name) = config.restore.as_deref().filter(|_| meta.cluster() == 0) {
+            // A mistake must not fence the running owner.
+            if !meta.catalog().relations.is_empty() {
+                return Err(refused("a backup can be restored into an empty data directory only"));
+            }
+            restorable(objects, name).await?;
+            restore(objects, meta, name, random::next_u64().max(1), Vec::new()).await?;
+        }
+        let this = Self::new(objects, meta, Some(config.data_dir.clone()), Standing::Unknown);
+        match this.try_claim().await {
+            Err(error) if error.kind() != ErrorKind::Unavailable => Err(error),
+            _ => Ok(this),
+        }
+    }
+
+    async fn try_claim(&self) -> Result<()> {
+        let Ownership { objects, meta, .. } = self;
+        // Listed before the mark is checked, so none of them is a successor's.
+        let starts = numbers(objects, STARTS).await?;
+        let marked = numbers(objects, MARK).await?;
+        if meta.cluster() == 0 {
+            let is_new = meta.version().files().next().is_none();
+            if !marked.is_empty() || (is_new && !objects.list(SST_FOLDER).await?.is_empty()) {
+                return Err(foreign());
+            }
+            meta.found(random::next_u64().max(1), Vec::new()).await?;
+        }
+        match marked.as_slice() {
+            [] => mark(objects, meta.cluster(), &[]).await?,
+            [known] if *known == meta.cluster() => {}
+            _ => return Err(foreign()),
+        }
+        self.refuse_old_copy(&starts)?;
+        self.has_tried.store(true, Ordering::Relaxed);
+        replace(objects, STARTS, meta.leads(), &starts).await?;
+        self.standing.send_replace(Standing::Held);
+        Ok(())
+    }
+
+    /// Every attempt to start counts in the log, so a refused copy remembers its number: restarts must not make it the newest.
+    fn refuse_old_copy(&self, starts: &[u64]) -> Result<()> {
+        let Some(file) = self.data_dir.as_ref().map(|dir| dir.join(REFUSED_START)) else { return Ok(()) };
+        let remembered: Option<u64> = std::fs::read_to_string(&file).ok().and_then(|text| text.parse().ok());
+        let own = remembered.unwrap_or_else(|| self.meta.leads());
+        let is_old = starts.iter().any(|start| *start > own || (*start == own && !self.has_tried.load(Ordering::Relaxed)));
+        let recorded = match (is_old, remembered) {
+            (true, None) => std::fs::write(&file, own.to_string()),
+            (false, Some(_)) => std::fs::remove_file(&file),
+            (true, Some(_)) | (false, None) => Ok(()),
+        };
+        recorded.map_err(|e| Error::user(SqlState::IO_ERROR, format!("cannot write {}: {e}", file.display())))?;
+        if is_old { Err(refused("the data directory is an old copy: the object store was used since with a newer one")) } else { Ok(()) }
+    }
+
+    /// Asks the store whether it is still ours. An error of kind `Unavailable` leaves that open.
+    pub(super) async fn verify(&self) -> Result<()> {
+        let start = self.data_dir.as_ref().map(|_| (STARTS, self.meta.leads()));
+        for (folder, own) in [(MARK, self.meta.cluster())].into_iter().chain(start) {
+            if self.objects.stat(&object(folder, own)).await?.is_some() {
+                continue;
+            }
+            if numbers(&self.objects, folder).await?.iter().any(|other| *other != own) {
+                return Err(refused("another server has taken over the object store"));
+            }
+            return Err(Error::unavailable(format!("object \"{}\" is missing", object(folder, own))));
+        }
+        Ok(())
+    }
+
+    /// Completes a claim, then checks it until it is lost.
+    pub(super) async fn watch(self: Arc<Self>) {
+        loop {
+            clock::sleep(PAUSE).await;
+            let checked = if self.is_held() { self.verify().await } else { self.try_claim().await };
+            match checked {
+                Err(error) if error.sqlstate() == SqlState::OBJECT_IN_USE => {
+                    return drop(self.standing.send_replace(Standing::Lost(error)));
+                }
+                Err(error) => tracing::debug!(%error, "the ownership of the object store is checked again later"),
+                Ok(()) => {}
+            }
+        }
+    }
+
+    /// Whether the store was ours at the last check.
+    pub(super) fn is_held(&self) -> bool {
+        matches!(*self.standing.borrow(), Standing::Held)
+    }
+
+    /// Returns when the store turns out to be another's.
+    pub(super) async fn wait_lost(&self) -> Error {
+        match self.standing.subscribe().wait_for(|standing| matches!(standing, Standing::Lost(_))).await.as_deref() {
+            Ok(Standing::Lost(error)) => error.clone(),
+            // The sender lives as long as we do.
+            Ok(Standing::Unknown | Standing::Held) | Err(_) => foreign(),
+        }
+    }
+}

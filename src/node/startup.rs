@@ -1,0 +1,99 @@
+//! The first step of a start: opening meta and establishing whose the object store is. A standalone server needs no network for that.
+
+use super::identity::Identity;
+use super::ownership::Ownership;
+use super::services::{Nodes, Services};
+use super::{Infrastructure, migration, plain};
+use crate::config::{ClusterConfig, Config};
+use anyhow::Result;
+use eddyline_connect::Vault;
+use eddyline_env::clock;
+use eddyline_protocol::node::{NodeInfo, Role};
+use eddyline_raft_meta::cluster::leader::Leader;
+use eddyline_raft_meta::{CoordinatorConfig, Membership, Meta, MetaConfig};
+use eddyline_rpc::{Hello, Local, Server};
+use eddyline_types::NodeId;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a node looks for the rest of its cluster at start.
+const JOIN_WAIT: Duration = Duration::from_secs(60);
+
+/// What the engines are assembled around.
+pub(super) struct Foundation {
+    /// 0 for a standalone server.
+    pub node: NodeId,
+    pub roles: Vec<Role>,
+    pub meta: Meta,
+    pub ownership: Arc<Ownership>,
+    pub vault: Arc<Vault>,
+    /// `None` for a standalone server, whose engines call each other directly.
+    pub peers: Option<Peers>,
+}
+
+/// The connections to and from the other nodes.
+pub(super) struct Peers {
+    pub leader: Arc<Leader>,
+    pub nodes: Arc<Nodes>,
+    pub services: Arc<Services>,
+    _server: Server,
+}
+
+impl Foundation {
+    pub(super) async fn open(config: &Config, infrastructure: &Infrastructure) -> Result<Self> {
+        if let Some(cluster) = &config.cluster {
+            return Self::join(config, cluster, infrastructure).await;
+        }
+        let meta = Meta::open(&config.data_dir, meta_config(config)).await.map_err(plain)?;
+        let ownership = Ownership::claim(&infrastructure.objects, &meta, config).await.map_err(plain)?;
+        migration::migrate(&meta, &infrastructure.objects).await.map_err(plain)?;
+        let vault = Arc::new(Vault::open(&config.data_dir.join("secret.key")).map_err(plain)?);
+        Ok(Foundation { node: NodeId::default(), roles: Role::ALL.into(), meta, ownership, vault, peers: None })
+    }
+
+    async fn join(config: &Config, cluster: &ClusterConfig, infrastructure: &Infrastructure) -> Result<Self> {
+        let Infrastructure { objects, transport, .. } = infrastructure;
+        let info = NodeInfo {
+            address: cluster.advertise.clone(),
+            roles: cluster.roles.clone(),
+            version: env!("CARGO_PKG_VERSION").into(),
+            started_ms: clock::unix_millis(),
+            is_drained: false,
+            client_address: cluster.roles.contains(&Role::Frontend).then(|| config.pg_listen.to_string()),
+        };
+        let mut identity = Identity::find(config, objects, cluster, transport, &info, JOIN_WAIT).await?;
+        let local = Local::new(Hello::new(identity.name(), identity.node.0.into()), transport.clone());
+        let leader = Leader::new(local.clone(), cluster.meta.clone());
+        let membership = Membership {
+            cluster: identity.name(),
+            node: identity.node,
+            is_member: cluster.roles.contains(&Role::Meta),
+            founds: identity.is_founding,
+            address: cluster.advertise.clone(),
+            transport: transport.clone(),
+        };
+        let (meta, member) = Meta::in_cluster(&config.data_dir, meta_config(config), leader.clone(), membership).await.map_err(plain)?;
+        let services = Arc::new(Services::new(member));
+        let server = Server::start(&cluster.listen.to_string(), local.clone(), services.clone()).await.map_err(plain)?;
+        tokio::select! {
+            established = identity.establish(&meta, &leader, objects, info, JOIN_WAIT) => established?,
+            error = meta.wait_halted() => return Err(plain(error)),
+        }
+        meta.wait_known(JOIN_WAIT).await.map_err(plain)?;
+        let vault = Arc::new(Vault::of_key(&meta.key()).map_err(plain)?);
+        let ownership = Ownership::of_cluster(objects, &meta);
+        let peers = Peers { leader, nodes: Arc::new(Nodes::new(meta.clone(), local)), services, _server: server };
+        Ok(Foundation { node: identity.node, roles: cluster.roles.clone(), meta, ownership, vault, peers: Some(peers) })
+    }
+}
+
+fn meta_config(config: &Config) -> MetaConfig {
+    let coordinator = CoordinatorConfig {
+        barrier_interval_ms: config.barrier_interval.as_millis() as u64,
+        checkpoint_interval_ms: config.checkpoint_interval.as_millis() as u64,
+        paused: config.paused,
+        ..CoordinatorConfig::default()
+    };
+    let epochs_tell_time = !config.time_travel_retention.is_zero();
+    MetaConfig { coordinator, parallelism: config.parallelism, epochs_tell_time, ..MetaConfig::default() }
+}

@@ -1,0 +1,55 @@
+//! The steps of an upgrade that need a running database. A frontend runs them at every start, before it accepts clients.
+
+use crate::frontend::{DATABASE, Frontend, Protocol, SessionOptions};
+use crate::run::{recover, replace};
+use eddyline_protocol::catalog::CatalogChange;
+use eddyline_protocol::{JobStatus, RelationKind};
+use eddyline_serving::Cancel;
+use eddyline_sql::statement::Replace;
+use eddyline_sql::upgrade::{AWAITS_REBUILD, repaired_defaults};
+use eddyline_types::{ErrorKind, ObjectId, Result};
+
+impl Frontend {
+    /// Repairs misread defaults and rebuilds migrated views. A view that cannot be rebuilt stays quarantined and readable.
+    pub async fn finish_upgrade(&self) -> Result<()> {
+        self.repair_defaults().await?;
+        let catalog = self.catalog();
+        let status = JobStatus::Quarantined { reason: AWAITS_REBUILD.into() };
+        let awaits = |id: &ObjectId| catalog.jobs.get(&(*id).into()).is_some_and(|job| job.status == status);
+        for relations in recover::left(&catalog).into_iter().filter(|group| group.first().is_some_and(awaits)) {
+            let names: Vec<&str> = relations.iter().filter_map(|id| catalog.relations.get(id)).map(|r| r.name.as_str()).collect();
+            if let Err(error) = self.rebuild(relations).await {
+                tracing::error!(views = ?names, %error, "cannot rebuild views after the upgrade; they keep their old rows");
+            }
+        }
+        Ok(())
+    }
+
+    async fn rebuild(&self, relations: Vec<ObjectId>) -> Result<()> {
+        let settings = vec![("default_transaction_read_only".to_owned(), "off".to_owned())];
+        let options =
+            SessionOptions { protocol: Protocol::Http, user: "root".into(), database: DATABASE.into(), peer: "upgrade".into(), settings };
+        // Sinks are rebuilt too: that release had only `blackhole`, so nothing is delivered twice.
+        let all = Replace { statement: None, kind: RelationKind::MaterializedView, relations };
+        replace::replace(&mut self.open(options)?, &all, &Cancel::default()).await.map(drop)
+    }
+
+    async fn repair_defaults(&self) -> Result<()> {
+        for table in self.catalog().relations.values() {
+            let Some((repaired, columns)) = repaired_defaults(table) else { continue };
+            let change = CatalogChange::AlterTable { relation: Box::new(repaired), graph: None, from: table.columns.clone() };
+            match self.coordinator().change_catalog(change).await {
+                // Another frontend was first.
+                Err(error) if error.kind() == ErrorKind::Conflict => continue,
+                changed => changed?,
+            }
+            tracing::warn!(
+                "table {}.{}: restored the declared DEFAULT and NOT NULL of {}; existing rows may hold true or NULL there and are unchanged",
+                table.schema_name,
+                table.name,
+                columns.join(", ")
+            );
+        }
+        Ok(())
+    }
+}

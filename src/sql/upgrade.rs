@@ -1,0 +1,153 @@
+//! What becomes of the catalog entries that earlier releases stored.
+
+use crate::bind::{Binder, without};
+use crate::parse::{AlterAction, ColumnTree, ObjectTree, Tree, on_big_stack, parse};
+use crate::statement::{BindContext, Bound, NoSystemTables};
+use crate::stream::table::plan_table;
+use arrow::datatypes::{DataType, Field, Schema};
+use eddyline_protocol::{Catalog, Expr, FragmentGraph, Head, JobStatus, NodeKind, Relation, RelationKind};
+use eddyline_types::{Error, ObjectId, Result};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// The reason for which a job is quarantined until it has been rebuilt from its SQL.
+pub const AWAITS_REBUILD: &str = "release 7d7718c planned it, and it must be rebuilt";
+
+/// Releases up to b363a0d stored `DEFAULT x NOT NULL` as the default `x IS NOT NULL` of a nullable column, and `AS x NOT NULL` likewise.
+/// Returns the table as it was declared, with the names of the repaired columns; `None` if it is not affected.
+pub fn repaired_defaults(table: &Relation) -> Option<(Relation, Vec<String>)> {
+    const SUFFIX: &str = " IS NOT NULL";
+    let mut expressions = table.columns.iter().flat_map(|c| c.default.iter().chain(&c.generated));
+    if table.kind != RelationKind::Table || !expressions.any(|text| text.ends_with(SUFFIX)) {
+        return None;
+    }
+    // Expressions are compared, not names: the column may have been renamed.
+    let declared = declared_columns(&table.definition);
+    let declared = declared.iter().filter(|c| c.not_null).flat_map(|c| c.default.iter().chain(&c.generated));
+    let misread: BTreeSet<String> = declared.map(|expression| format!("{expression}{SUFFIX}")).collect();
+    let (mut repaired, mut names) = (table.clone(), Vec::new());
+    for column in &mut repaired.columns {
+        if let Some(text) = column.default.as_mut().or(column.generated.as_mut()).filter(|text| misread.contains(*text)) {
+            text.truncate(text.len() - SUFFIX.len());
+            column.required = true;
+            names.push(column.name.clone());
+        }
+    }
+    (!names.is_empty()).then_some((repaired, names))
+}
+
+/// The columns in the CREATE TABLE and ALTER TABLE statements of a definition.
+fn declared_columns(definition: &str) -> Vec<ColumnTree> {
+    let mut columns = Vec::new();
+    for statement in parse(definition).unwrap_or_default() {
+        if let Tree::Create(create) = &statement.tree {
+            columns.extend(create.columns.iter().cloned());
+        } else if let Tree::Object(object) = &statement.tree
+            && let ObjectTree::AlterTable(alter) = object.as_ref()
+        {
+            let added =
+                |action: &AlterAction| if let AlterAction::Add { column, .. } = action { Some(ColumnTree::clone(column)) } else { None };
+            columns.extend(alter.actions.iter().filter_map(added));
+        }
+    }
+    columns
+}
+
+/// The catalog of release 7d7718c, migrated. The caller rewrites every state table whose schema differs.
+///
+/// Tables get today's types. Views and sinks are marked with [`AWAITS_REBUILD`], except that one which reads a source keeps its plan and
+/// state where possible: the source may not have the old rows any more.
+pub fn migrated_catalog(old: &Catalog) -> Catalog {
+    let mut catalog = Catalog { version: old.version + 1, ..old.clone() };
+    let mut changed: BTreeSet<ObjectId> = BTreeSet::new();
+    for (id, before) in old.relations.iter().filter(|(_, relation)| relation.needs_migration) {
+        let mut relation = Relation { needs_migration: false, ..Relation::clone(before) };
+        let mut is_changed = relation.depends_on.iter().any(|upstream| changed.contains(upstream));
+        // A table or plain view whose definition is refused today stays as it is.
+        let retyped =
+            matches!(relation.kind, RelationKind::Table | RelationKind::View).then(|| on_big_stack(|| retyped(&catalog, &relation)));
+        let job = catalog.jobs.get_mut(&(*id).into()).map(Arc::make_mut);
+        match (retyped, job) {
+            (Some(Ok((view, _))), None) => relation = view,
+            (Some(Ok((table, Some(mut graph)))), Some(job)) => {
+                let keeps_state = graph.take_over(job.id, &job.graph);
+                if keeps_state {
+                    is_changed = table.columns != relation.columns;
+                    (relation, job.graph) = (table, Arc::new(graph));
+                }
+            }
+            (None, Some(job)) if job.status != JobStatus::Creating => {
+                is_changed |= !keeps_plan(&job.graph);
+                add_carry_columns(Arc::make_mut(&mut job.graph));
+                if is_changed {
+                    job.status = JobStatus::Quarantined { reason: AWAITS_REBUILD.into() };
+                }
+            }
+            _ => {}
+        }
+        changed.extend(is_changed.then_some(*id));
+        catalog.relations.insert(*id, Arc::new(relation));
+    }
+    catalog
+}
+
+/// A table or plain view with the column types that its definition gives today, and a table's plan.
+fn retyped(catalog: &Catalog, old: &Relation) -> Result<(Relation, Option<FragmentGraph>)> {
+    let parsed = parse(&old.definition)?.pop().ok_or_else(|| Error::internal("an empty definition"))?;
+    let context = BindContext {
+        catalog: &without(catalog, &[old.id]),
+        search_path: std::slice::from_ref(&old.schema_name),
+        temporary: "",
+        user: "root",
+        database: "",
+        settings: &BTreeMap::new(),
+        system: &NoSystemTables,
+    };
+    let binder = Binder::new(&parsed, &context, &[], false);
+    let Bound::CreateRelation(today) = binder.bind()? else { return Err(Error::internal("a definition does not create a relation")) };
+    let mut new = old.clone();
+    for column in new.columns.iter_mut().chain(new.spec.iter_mut().flat_map(|spec| &mut spec.columns)) {
+        if let Some(declared) = today.relation.columns.iter().find(|c| c.name == column.name) {
+            column.data_type = declared.data_type.clone();
+        }
+    }
+    if let (Some(spec), Some(declared)) = (&mut new.spec, &today.relation.spec) {
+        spec.key = declared.key.clone();
+    }
+    let graph = today.graph.is_some().then(|| plan_table(&binder, &new)).transpose()?;
+    Ok((new, graph))
+}
+
+/// Whether a job reads a source, and all functions of its plan still exist.
+fn keeps_plan(graph: &FragmentGraph) -> bool {
+    let mut expressions: Vec<&Expr> = Vec::new();
+    for fragment in &graph.fragments {
+        if let Head::Join(join) = &fragment.head {
+            expressions.extend(&join.residual);
+        }
+        for node in &fragment.chain {
+            if let NodeKind::Filter { predicate } = &node.kind {
+                expressions.push(predicate);
+            } else if let NodeKind::Project { exprs } = &node.kind {
+                expressions.extend(exprs);
+            }
+        }
+    }
+    graph.fragments.iter().any(|f| matches!(f.head, Head::Source { .. }))
+        && expressions.iter().all(|expression| eddyline_expr::encode::decode(&expression.bytes).is_ok())
+}
+
+/// The state of a float sum ended with `_N_neg_inf, _N_count`; now `_N_carry` follows.
+fn add_carry_columns(graph: &mut FragmentGraph) {
+    let nodes = graph.fragments.iter().flat_map(|f| &f.chain);
+    let states: Vec<_> = nodes.filter_map(|node| if let NodeKind::HashAgg(agg) = &node.kind { Some(agg.state) } else { None }).collect();
+    for table in graph.tables.iter_mut().filter(|table| states.contains(&table.id)) {
+        let mut fields = table.schema.fields().to_vec();
+        for (at, field) in table.schema.fields().iter().enumerate().skip(table.key.len()).rev() {
+            if let Some(call) = field.name().strip_suffix("neg_inf") {
+                fields.insert(at + 2, Arc::new(Field::new(format!("{call}carry"), DataType::Int64, false)));
+            }
+        }
+        table.schema = Arc::new(Schema::new(fields));
+    }
+}

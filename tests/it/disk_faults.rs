@@ -1,0 +1,199 @@
+//! Slow and failing disks, clock steps and stale servers, injected from outside into real processes.
+//!
+//! They need nothing of the program under test, so `EDDYLINE_PROGRAM` may name an earlier release. Those that wait for timeouts run nightly.
+#![cfg(target_os = "linux")]
+
+use crate::cluster::{Cluster, Node, connect, free_address, insist};
+use crate::harness::{PATIENCE, Server, exit_code, nightly, program, rows, run, value};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+use tokio_postgres::Client;
+
+/// A directory with the library of `disk_faults.c` and its switches.
+struct Disk(tempfile::TempDir);
+
+impl Disk {
+    fn new() -> Self {
+        let disk = Disk(tempfile::Builder::new().prefix("disk").tempdir().expect("a directory"));
+        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/disk_faults.c");
+        let built =
+            Command::new("cc").args(["-shared", "-fPIC", "-Wall", "-Werror", "-o"]).arg(disk.path("faults.so")).arg(source).status();
+        assert!(built.expect("a C compiler").success());
+        disk
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    fn set(&self, fault: &str, number: i32, path: &str) {
+        std::fs::write(self.path(fault), format!("{number} {path}")).expect("written");
+    }
+
+    fn clear(&self, fault: &str) {
+        std::fs::remove_file(self.path(fault)).expect("removed");
+    }
+
+    /// A server with 200 rows in two files.
+    async fn server(&self) -> (Server, Client) {
+        let (library, switches) = (self.path("faults.so").display().to_string(), self.path("").display().to_string());
+        let server = Server::start_with(&self.path("data"), &[], &[("LD_PRELOAD", &library), ("FAULT_DIR", &switches)]);
+        let client = server.connect().await;
+        run(&client, "CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t SELECT generate_series(1, 100)").await;
+        run(&client, "INSERT INTO t SELECT generate_series(101, 200)").await;
+        (server, client)
+    }
+
+    fn node(&self, cluster: &Cluster, roles: &str, listen: &str) -> Node {
+        let mut command = program();
+        command.env("LD_PRELOAD", self.path("faults.so")).env("FAULT_DIR", self.path(""));
+        Cluster::await_ready(cluster.spawn_command(command, "faulty", roles, listen, &[]))
+    }
+}
+
+async fn assert_whole(client: &Client, count: &str) {
+    assert_eq!(rows(client, "VERIFY STORE").await, Vec::<Vec<String>>::new());
+    assert_eq!(value(client, "SELECT count(id) FROM t").await, count);
+}
+
+#[tokio::test]
+async fn a_file_whose_fsync_failed_is_written_again() {
+    let disk = Disk::new();
+    let (_server, client) = disk.server().await;
+    disk.set("lose-once", libc::EIO, "store/.tmp/");
+    run(&client, "INSERT INTO t VALUES (201)").await;
+    assert!(!disk.path("lose-once").exists(), "no fsync failed");
+    assert_whole(&client, "201").await;
+}
+
+#[tokio::test]
+async fn a_blocked_fsync_does_not_block_queries() {
+    let disk = Disk::new();
+    let (server, client) = disk.server().await;
+    let mut writers = Vec::new();
+    for n in 0..4 {
+        run(&client, &format!("CREATE TABLE u{n} (id int)")).await;
+        writers.push((server.connect().await, format!("INSERT INTO u{n} VALUES (1)")));
+    }
+    disk.set("slow", i32::MAX, "store/.tmp/");
+    let read = async {
+        sleep(Duration::from_secs(1)).await;
+        timeout(PATIENCE, run(&client, "SELECT 1")).await.expect("an answer while fsync blocks");
+        disk.clear("slow");
+    };
+    tokio::join!(futures::future::join_all(writers.iter().map(|(writer, sql)| run(writer, sql))), read);
+}
+
+#[tokio::test]
+async fn a_compaction_that_commits_after_its_timeout_keeps_its_files() {
+    if !nightly() {
+        return;
+    }
+    let disk = Disk::new();
+    let (server, client) = disk.server().await;
+    let other = server.connect().await;
+    // The commit waits behind another write, well past the 30 s of its caller.
+    disk.set("slow", 26_000, "raft.redb");
+    let vacuum = async {
+        sleep(Duration::from_millis(200)).await;
+        run(&client, "VACUUM FULL").await;
+    };
+    tokio::join!(run(&other, "CREATE SCHEMA s"), vacuum);
+    disk.clear("slow");
+    sleep(Duration::from_secs(5)).await;
+    assert_whole(&client, "200").await;
+}
+
+#[tokio::test]
+async fn a_clock_step_during_a_compaction_deletes_nothing() {
+    if !nightly() {
+        return;
+    }
+    let disk = Disk::new();
+    let (_server, client) = disk.server().await;
+    disk.set("slow", 25_000, "raft.redb");
+    let step = async {
+        sleep(Duration::from_secs(3)).await;
+        disk.set("clock", 11 * 60, "");
+    };
+    tokio::join!(run(&client, "VACUUM FULL"), step);
+    disk.clear("slow");
+    sleep(Duration::from_secs(5)).await;
+    assert_whole(&client, "200").await;
+}
+
+#[tokio::test]
+async fn a_checkpoint_that_waits_eleven_minutes_for_one_node_keeps_the_files_of_the_other() {
+    if !nightly() {
+        return;
+    }
+    let disk = Disk::new();
+    let cluster = Cluster::new(disk.0.path(), 1);
+    let _nodes = (cluster.start_metas(), cluster.start("healthy", "compute,compactor"), disk.node(&cluster, "compute", &free_address()));
+    let frontend = cluster.start("frontend", "frontend");
+    let client = connect(&frontend).await;
+    run(&client, "CREATE TABLE t (id int PRIMARY KEY); SET statement_timeout = '20s'").await;
+    disk.set("fail", libc::EIO, "store/.tmp/");
+    client.batch_execute("INSERT INTO t SELECT generate_series(1, 200)").await.expect_err("one node cannot write");
+    sleep(Duration::from_secs(11 * 60)).await;
+    disk.clear("fail");
+    insist(&client, "INSERT INTO t VALUES (201)").await;
+    assert_whole(&client, "201").await;
+}
+
+#[tokio::test]
+async fn a_member_whose_log_fails_exits_and_the_cluster_continues() {
+    let disk = Disk::new();
+    let cluster = Cluster::new(disk.0.path(), 3);
+    let mut faulty = disk.node(&cluster, "meta,frontend", &cluster.meta[0]);
+    let start =
+        |n: usize| Cluster::await_ready(cluster.spawn_command(program(), &n.to_string(), "meta,compute,frontend", &cluster.meta[n], &[]));
+    let others = [start(1), start(2)];
+    let client = connect(&others[0]).await;
+    // This succeeds once the node has a vote.
+    for node in [2, 3, 1] {
+        insist(&client, &format!("ALTER SYSTEM PROMOTE NODE {node}")).await;
+    }
+    insist(&client, "CREATE TABLE IF NOT EXISTS t (id int PRIMARY KEY)").await;
+    disk.set("fail-once", libc::ENOSPC, "raft.redb");
+    insist(&client, "INSERT INTO t VALUES (1)").await;
+    assert_eq!(exit_code(&mut faulty.child).await, Some(1));
+    let restarted = disk.node(&cluster, "meta,frontend", &cluster.meta[0]);
+    let client = connect(&restarted).await;
+    insist(&client, "INSERT INTO t VALUES (2)").await;
+    assert_whole(&client, "2").await;
+}
+
+#[tokio::test]
+async fn a_frozen_server_that_was_replaced_deletes_nothing_and_exits() {
+    let disk = Disk::new();
+    let (mut old, client) = disk.server().await;
+    run(&client, "ALTER SYSTEM BACKUP").await;
+    old.signal("-STOP");
+    let store = disk.path("data/store").display().to_string();
+    let new = Server::start_with(&disk.path("new"), &["--store-url", &store, "--restore", "latest"], &[]);
+    let client = new.connect().await;
+    run(&client, "INSERT INTO t VALUES (201)").await;
+    old.signal("-CONT");
+    let exit = old.exit_code().await;
+    assert_whole(&client, "201").await;
+    assert_eq!(exit, Some(1));
+}
+
+#[tokio::test]
+async fn an_old_copy_of_a_data_directory_is_refused_however_often_it_starts() {
+    let disk = Disk::new();
+    disk.server().await.0.kill_hard();
+    crate::upgrade::copy(&disk.path("data/meta"), &disk.path("copy/meta"));
+    Server::start(&disk.path("data")).kill_hard();
+    for attempt in 0..4 {
+        let mut command = program();
+        command.args(["--pg-listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0", "--store-url"]).arg(disk.path("data/store"));
+        let mut child = command.arg("--data-dir").arg(disk.path("copy")).spawn().expect("the binary starts");
+        let exit = exit_code(&mut child).await;
+        let _ = (child.kill(), child.wait());
+        assert_eq!(exit, Some(2), "attempt {attempt}");
+    }
+}

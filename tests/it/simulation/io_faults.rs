@@ -1,0 +1,97 @@
+//! The processes of a simulated world, and what happens to their I/O: delays, lost requests and replies, EIO and ENOSPC.
+
+use eddyline_env::random::seeded;
+use eddyline_env::simulation::{Disturbance, Process, ProcessStatus};
+use eddyline_env::{clock, spawn};
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use rand::RngExt;
+use rand::rngs::SmallRng;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Between the exit of a process and its next start.
+const RESTART_PAUSE: Duration = Duration::from_millis(500);
+
+/// How often each kind of event happened.
+pub type Counts = BTreeMap<String, u64>;
+
+pub struct IoFaults {
+    random: Mutex<SmallRng>,
+    /// Of 1,000 operations so many are delayed, and about as many fail.
+    per_mille: u32,
+    longest_delay: Duration,
+    is_enabled: AtomicBool,
+    processes: Mutex<BTreeMap<&'static str, Arc<Process>>>,
+    /// Until when the object store refuses all requests of a node.
+    outages: Mutex<BTreeMap<&'static str, Instant>>,
+    pub counts: Mutex<Counts>,
+}
+
+impl IoFaults {
+    pub fn new(seed: u64, per_mille: u32, longest_delay: Duration) -> Arc<Self> {
+        let (is_enabled, processes, outages, counts) = Default::default();
+        Arc::new(IoFaults { random: Mutex::new(seeded(!seed)), per_mille, longest_delay, is_enabled, processes, outages, counts })
+    }
+
+    pub fn enable(&self, is_enabled: bool) {
+        self.is_enabled.store(is_enabled, Ordering::Relaxed);
+    }
+
+    pub fn count(&self, what: &str, times: usize) {
+        *self.counts.lock().entry(what.to_owned()).or_default() += times as u64;
+    }
+
+    /// A node's latest process.
+    pub fn process(&self, node: &str) -> Arc<Process> {
+        self.processes.lock()[node].clone()
+    }
+
+    pub fn resume_all(&self) {
+        self.processes.lock().values().for_each(|process| process.signal(ProcessStatus::Running));
+    }
+
+    pub fn store_outage(&self, node: &'static str, duration: Duration) {
+        self.outages.lock().insert(node, clock::now() + duration);
+    }
+
+    /// Runs one process of a node until it exits or is killed; returns the reason when the node may start again.
+    pub async fn run_process(self: &Arc<Self>, node: &'static str, main: BoxFuture<'static, String>) -> String {
+        let faults = Arc::downgrade(self);
+        let process = Process::new(move |point| faults.upgrade().map(|faults| faults.at(node, point)).unwrap_or_default());
+        self.processes.lock().insert(node, process.clone());
+        let mut main = spawn::task("main", process.clone().run(main));
+        let exit = loop {
+            match clock::timeout(RESTART_PAUSE, &mut main).await {
+                Some(exit) => break exit.expect("no panic"),
+                None if process.status() == ProcessStatus::Killed => break "killed".to_owned(),
+                None => {}
+            }
+        };
+        process.signal(ProcessStatus::Killed);
+        clock::sleep(RESTART_PAUSE).await;
+        exit
+    }
+
+    fn at(&self, node: &str, point: &str) -> Disturbance {
+        let (mut random, mut disturbance) = (self.random.lock(), Disturbance::default());
+        if !self.is_enabled.load(Ordering::Relaxed) {
+            return disturbance;
+        }
+        let is_blocking = point.starts_with("file.") || point.starts_with("directory.");
+        if !is_blocking && random.random_ratio(self.per_mille, 1000) {
+            disturbance.delay = self.longest_delay / (1 << random.random_range(0..10));
+            self.count(&format!("{point} delayed"), 1);
+        }
+        let is_refused = point == "store.request" && self.outages.lock().get(node).is_some_and(|until| clock::now() < *until);
+        // An error of the log ends the process.
+        if is_refused || random.random_ratio(self.per_mille, if point.starts_with("log.") { 8000 } else { 1000 }) {
+            disturbance.error = Some(std::io::Error::from_raw_os_error(if random.random() { libc::EIO } else { libc::ENOSPC }));
+            self.count(&format!("{point} failed"), 1);
+        }
+        disturbance
+    }
+}
