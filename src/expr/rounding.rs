@@ -23,6 +23,8 @@ pub fn all() -> Vec<Arc<ScalarUDF>> {
         |name, mode| Arc::new(ScalarUDF::from(Round { name, mode, signature: Signature::one_of(forms.clone(), Volatility::Immutable) }));
     vec![
         function("round", Mode::Round),
+        // In plans of release 7d7718c.
+        function("eddy_rint", Mode::Round),
         function("trunc", Mode::Trunc),
         function("ceil", Mode::Ceil),
         function("ceiling", Mode::Ceil),

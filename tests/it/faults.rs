@@ -205,3 +205,50 @@ async fn a_block_that_failed_keeps_nobody_waiting() {
     run(&one, "ROLLBACK").await;
     assert_eq!(rows(&one, "SELECT id, v FROM t ORDER BY id").await, [["1", "10"], ["2", "10"]]);
 }
+
+#[tokio::test]
+async fn a_secret_url_appears_in_no_error() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let server = Server::start(dir.path());
+    let client = server.connect().await;
+    let secrets = format!("CREATE SECRET hook AS 'http://{}/hush'; CREATE SECRET wrong AS 'hush'", server.http);
+    run(&client, &format!("{secrets}; CREATE TABLE t (id int) APPEND ONLY; INSERT INTO t VALUES (1)")).await;
+    let sink = |secret: &str| format!("CREATE SINK s FROM t WITH (connector = 'http', url = SECRET {secret})");
+    let refusal = tell(&client.batch_execute(&sink("wrong")).await.expect_err("it is no URL"));
+    run(&client, &sink("hook")).await;
+    let status = crate::harness::until(&client, "SELECT * FROM eddy_catalog.sinks", |rows| rows.concat().concat().contains("404")).await;
+    assert!(!format!("{refusal} {status:?}").contains("hush"), "{refusal} {status:?}");
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn idle_threads_commit_little_memory() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let server = Server::start(dir.path());
+    run(&server.connect().await, &format!("CREATE TABLE t (id int); SELECT count(*), '{}' FROM t", "long ".repeat(100))).await;
+    let status = std::fs::read_to_string(format!("/proc/{}/status", server.pid())).expect("the status");
+    let kibibytes: Option<u64> = status.lines().find_map(|line| line.strip_prefix("VmData:")?.split_whitespace().next()?.parse().ok());
+    assert!(kibibytes.is_some_and(|size| size < 5 << 20), "{kibibytes:?} KiB");
+}
+
+/// Query threads have ordinary stacks; plans on both sides of the limit for them must run.
+#[tokio::test]
+async fn plans_of_every_depth_fit_their_stack() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let server = Server::start(dir.path());
+    let client = server.connect().await;
+    run(&client, "CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1)").await;
+    for n in [20, 30, 45, 60, 140] {
+        let joins: String = (1..n.min(60)).map(|i| format!(" LEFT JOIN t t{i} ON t{i}.id = t{}.id", i - 1)).collect();
+        let queries = [
+            format!("SELECT count(*) FROM t t0{joins}"),
+            format!("SELECT id FROM {}t{}", "(SELECT max(id) AS id FROM ".repeat(n.min(60)), ") x".repeat(n.min(60))),
+            format!("SELECT id{} FROM t", " * id".repeat(n)),
+            format!("SELECT id{} FROM t", "::text::int".repeat(n)),
+            format!("SELECT id FROM t WHERE id{}", " IS NOT NULL".repeat(n * 4)),
+        ];
+        for sql in queries {
+            assert_eq!(value(&client, &sql).await, "1");
+        }
+    }
+}

@@ -10,6 +10,7 @@ use tokio_postgres::{AsyncMessage, Client, NoTls};
 const SCHEMA: &str = "CREATE TABLE t (k int PRIMARY KEY, v int); INSERT INTO t SELECT i, i % 3 FROM generate_series(1, 99) i;
     CREATE MATERIALIZED VIEW bad AS SELECT v, count(*) AS n FROM t GROUP BY v;
     CREATE MATERIALIZED VIEW above AS SELECT sum(n) AS n FROM bad;
+    CREATE VIEW plain AS SELECT * FROM bad;
     CREATE MATERIALIZED VIEW sibling AS SELECT count(*) AS n FROM t";
 /// One shard fails; the others write their part of the epoch.
 const FAILURE: (&str, &str) = ("EDDYLINE_FAILPOINTS", "actors_operator@2=error(1)");
@@ -53,13 +54,10 @@ async fn a_failing_view_is_detached_and_warns_its_readers() {
     write_through_the_failure(&client).await;
 
     let stale = "materialized view \"bad\" is quarantined; its rows are as of 20";
-    for sql in [
-        "TABLE bad",
-        "SELECT n FROM bad WHERE v = 1",
-        "CREATE VIEW w AS TABLE bad; TABLE w",
-        "BEGIN; DECLARE c CURSOR FOR SELECT * FROM bad",
-    ] {
-        let told = warnings(&server, &sql.replace("TABLE ", "SELECT * FROM ")).await;
+    for sql in
+        ["SELECT * FROM bad", "SELECT n FROM bad WHERE v = 1", "SELECT * FROM plain", "BEGIN; DECLARE c CURSOR FOR SELECT * FROM bad"]
+    {
+        let told = warnings(&server, sql).await;
         assert!(matches!(&told[..], [one] if one.starts_with(&format!("WARNING: {stale}"))), "{sql}: {told:?}");
     }
     assert_eq!(warnings(&server, "SELECT * FROM sibling, t").await, Vec::<String>::new());

@@ -1,9 +1,10 @@
 //! A data directory that an earlier version wrote opens, answers the same, and goes on.
 //!
 //! `tests/upgrade/data` was written by the version of 2026-12-17 with `setup.sql` beside it and a kill -9; `answers.txt` is what PostgreSQL gives for the same statements.
+//! `releases/` and `views/` hold one directory per release, written the same way; their `expected.txt` answers their `check.sql`.
 //! When the format of anything stored changes, add a directory of the version before; never write these again.
 
-use crate::harness::{Server, rows, run, value};
+use crate::harness::{Server, program, refused, rows, run, until, value};
 use std::path::{Path, PathBuf};
 
 const VIEWS: [&str; 11] = ["groups", "joined", "ranked", "listed", "texts", "numbers", "times", "arrays", "without", "top", "counted"];
@@ -58,4 +59,85 @@ async fn upgrade_from_an_older_version() {
     let client = server.connect().await;
     assert_eq!(value(&client, "SELECT count(*) FROM a").await, "236");
     run(&client, "DROP SINK nowhere; DROP MATERIALIZED VIEW groups").await;
+}
+
+fn golden(path: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/upgrade").join(path)
+}
+
+fn copy_of(path: &str) -> tempfile::TempDir {
+    let dir = tempfile::tempdir().expect("a folder");
+    copy(&golden(path), dir.path());
+    dir
+}
+
+/// Runs a suite's `check.sql` and compares the output as `psql -qAt` prints it.
+async fn check(server: &Server, suite: &str, release: &str) {
+    let read = |file: &str| std::fs::read_to_string(golden(suite).join(file)).expect("a file of the suite");
+    let (client, mut output) = (server.connect().await, String::new());
+    for sql in read("check.sql").lines().chain(["VERIFY STORE"]) {
+        output.extend(rows(&client, sql).await.iter().map(|row| row.join("|").replace("NULL", "") + "\n"));
+    }
+    assert_eq!(output, read("expected.txt"), "{release}");
+    until(&client, "SELECT DISTINCT status FROM eddy_catalog.jobs", |rows| rows == [["running"]]).await;
+}
+
+#[tokio::test]
+async fn the_data_of_every_release_opens_and_its_views_follow_new_writes() {
+    for release in ["7d7718c", "b363a0d", "codec-11"] {
+        let dir = copy_of(&format!("releases/{release}"));
+        check(&Server::start(dir.path()), "releases", release).await;
+        let server = Server::start(dir.path());
+        let client = server.connect().await;
+        run(&client, "VACUUM FULL").await;
+        assert_eq!(rows(&client, "SELECT count(*), sum(free) FROM sales").await, [["3", "4.25"]], "{release}");
+    }
+}
+
+#[tokio::test]
+async fn the_backups_of_every_release_restore() {
+    for release in ["b363a0d-backup", "codec-11"] {
+        let dir = tempfile::tempdir().expect("a folder");
+        copy(&golden(&format!("releases/{release}/store")), &dir.path().join("store"));
+        check(&Server::start_with(dir.path(), &["--restore", "golden"], &[]), "releases", release).await;
+    }
+}
+
+/// NUMERIC keys, misread defaults, views over views, and sources that were killed after three of their eight rows.
+#[tokio::test]
+async fn an_upgrade_keeps_offsets_and_repairs_defaults() {
+    for release in ["7d7718c", "b363a0d"] {
+        let dir = copy_of(&format!("views/{release}"));
+        let server = Server::start(dir.path());
+        let client = server.connect().await;
+        until(&client, "SELECT sum(kinds), (SELECT count(*) FROM loaded) FROM sums", |rows| rows == [["8", "8"]]).await;
+        check(&server, "views", release).await;
+        assert_eq!(refused(&client, "INSERT INTO users (id, admin) VALUES (3, NULL)").await.0, "23502");
+    }
+}
+
+#[tokio::test]
+async fn a_migration_survives_a_crash_at_each_of_its_log_writes() {
+    let crashes = (2..=10).map(async |write| {
+        let (dir, mut command) = (copy_of("releases/7d7718c"), program());
+        command.args(["--pg-listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0", "--log", "off", "--data-dir"]).arg(dir.path());
+        command.env("EDDYLINE_FAILPOINTS", format!("meta.before_write=exit({write})"));
+        assert!(!command.status().expect("the binary starts").success());
+        check(&Server::start(dir.path()), "releases", &format!("crash at write {write}")).await;
+    });
+    futures::future::join_all(crashes).await;
+}
+
+#[tokio::test]
+async fn a_file_of_a_newer_release_is_not_called_damaged() {
+    let dir = copy_of("releases/codec-11");
+    for file in std::fs::read_dir(dir.path().join("store/sst")).expect("files").flatten() {
+        let mut bytes = std::fs::read(file.path()).expect("read");
+        let version = bytes.len() - 12;
+        bytes[version] += 1;
+        std::fs::write(file.path(), bytes).expect("written");
+    }
+    let server = Server::start(dir.path());
+    let message = refused(&server.connect().await, "SELECT * FROM shops").await.1;
+    assert!(message.contains("newer release") && !message.contains("damaged"), "{message}");
 }

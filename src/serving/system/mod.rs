@@ -28,8 +28,8 @@ use datafusion::datasource::provider_as_source;
 use datafusion::execution::SessionState;
 use datafusion::execution::session_state::SessionStateBuilder;
 use datafusion::prelude::SessionContext;
+use datafusion_pg_catalog::pg_catalog::PgCatalogSchemaProvider;
 use datafusion_pg_catalog::pg_catalog::context::EmptyContextProvider;
-use datafusion_pg_catalog::pg_catalog::{PgCatalogSchemaProvider, PgCatalogStaticTables};
 use eddyline_protocol::catalog::DEFAULT_SCHEMA;
 use eddyline_store::Store;
 use eddyline_types::Result;
@@ -60,7 +60,7 @@ pub struct SystemSchemas {
 struct Inner {
     origin: Origin,
     /// Postgres' own tables as datafusion-pg-catalog brings them; ours come first.
-    stock: Stock,
+    stock: Arc<Stock>,
     /// A state with Postgres' functions.
     state: SessionState,
 }
@@ -86,9 +86,10 @@ impl SystemSchemas {
         let context = SessionContext::new_with_state(base_state(state));
         datafusion_pg_catalog::setup_pg_catalog(&context, DATABASE, EmptyContextProvider).map_err(|e| from_datafusion(*e))?;
         functions::register(&context, &origin);
-        let tables = Arc::new(PgCatalogStaticTables::try_new().map_err(from_datafusion)?);
-        let list = context.state().catalog_list().clone();
-        let stock = PgCatalogSchemaProvider::try_new(list, tables, EmptyContextProvider).map_err(from_datafusion)?;
+        // The provider that was just registered: a second one would decode all static tables again.
+        let registered = context.catalog(DATABASE).and_then(|catalog| catalog.schema("pg_catalog"));
+        let stock = registered.and_then(|schema| (schema as Arc<dyn std::any::Any + Send + Sync>).downcast::<Stock>().ok());
+        let stock = stock.ok_or_else(|| eddyline_types::Error::internal("pg_catalog was not registered"))?;
         Ok(SystemSchemas { inner: Arc::new(Inner { origin, stock, state: context.state() }) })
     }
 

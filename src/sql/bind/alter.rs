@@ -124,7 +124,6 @@ impl Altering<'_, '_> {
             return Err(Error::user(SqlState::LIMIT_EXCEEDED, message));
         }
         let (table, quoted_name) = (self.table.clone(), quoted(name));
-        let is_required = !column.nullable || tree.numbered.is_some();
         (column.nullable, column.required) = (true, !column.nullable);
         column.history = vec![(NOW, None)];
         let is_computed = column.default.as_deref().is_some_and(|d| !d.eq_ignore_ascii_case("null")) || column.generated.is_some();
@@ -153,9 +152,6 @@ impl Altering<'_, '_> {
             self.then.push(format!("UPDATE {table} SET {any} = {any}"));
         } else if is_computed || tree.numbered.is_some() {
             self.then.push(format!("UPDATE {table} SET {quoted_name} = DEFAULT WHERE {quoted_name} IS NULL"));
-        }
-        if is_required {
-            self.then.push(format!("ALTER TABLE {table} ALTER COLUMN {quoted_name} SET NOT NULL"));
         }
         self.undo.push(format!("DROP COLUMN {quoted_name}"));
         if let Some(spec) = self.new.spec.as_mut().filter(|_| column.generated.is_none()) {
@@ -302,7 +298,21 @@ impl Altering<'_, '_> {
         Ok(())
     }
 
+    /// New columns are filled one by one, so with several none can be NOT NULL before the last is filled.
+    fn require_after_filling(&mut self) {
+        let first = self.old.columns.len();
+        let is_only_one = self.new.columns.len() == first + 1;
+        for (position, column) in self.new.columns.iter_mut().enumerate().skip(first) {
+            if column.required || self.serial.contains(&position) {
+                column.required &= is_only_one;
+                self.then.push(format!("ALTER TABLE {} ALTER COLUMN {} SET NOT NULL", self.table, quoted(&column.name)));
+            }
+        }
+    }
+
     fn finish(mut self) -> Result<Bound> {
+        let mut checks = row_checks(&self.table, self.old, &self.new, &self.serial);
+        self.require_after_filling();
         // Indexes have the columns of their tables: they are made anew. One that relies on what goes has to go first.
         let shape = |r: &Relation| r.columns.iter().map(|c| (c.name.clone(), c.data_type.clone(), c.nullable)).collect::<Vec<_>>();
         let indexes: Vec<&Arc<Relation>> =
@@ -339,7 +349,6 @@ impl Altering<'_, '_> {
         let graph = if stored(&self.new) == stored(self.old) { None } else { Some(Box::new(plan_table(self.binder, &self.new)?)) };
         self.new.definition =
             format!("{};\n{}", self.old.definition, super::secrets::definition(RelationKind::Table, &self.binder.parsed.text));
-        let mut checks = row_checks(&self.table, self.old, &self.new, &self.serial);
         for name in &self.nulls {
             let query = format!("SELECT 1 FROM {} WHERE {} IS NULL LIMIT 1", self.table, quoted(name));
             checks.push((query, Some(contains_nulls(&self.new.name, name))));

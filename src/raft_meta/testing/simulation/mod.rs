@@ -82,6 +82,8 @@ struct World {
     is_traced: bool,
     rng: SmallRng,
     chaos: bool,
+    /// Jobs with a failed operator, and the first epoch that they must not commit.
+    broken: BTreeMap<JobId, Epoch>,
     now_us: u64,
     skew_ms: i64,
     term: u64,
@@ -137,6 +139,7 @@ impl World {
             rng,
             is_traced: std::env::var_os("EDDYLINE_TRACE").is_some(),
             chaos: true,
+            broken: BTreeMap::new(),
             now_us: 0,
             skew_ms: 1_000_000,
             term: 3,
@@ -272,6 +275,9 @@ impl World {
         for (change, outcome) in changes.iter().zip(&outcomes) {
             if let Change::CommitEpoch(commit) = change {
                 self.count("commits");
+                for (job, _) in &commit.generations {
+                    assert!(self.broken.get(job).is_none_or(|since| commit.epoch < *since) || !self.state.catalog.jobs.contains_key(job));
+                }
                 assert_eq!(*outcome, Outcome::Done, "commit of epoch {} refused", commit.epoch);
                 assert!(
                     !self.not_uploaded.contains_key(&commit.epoch),
@@ -437,6 +443,7 @@ fn random_histories_keep_the_invariants() {
         "waits",
         "failed waits",
         "failures",
+        "operator failures",
         "crashes",
         "depositions",
         "deposed commands",

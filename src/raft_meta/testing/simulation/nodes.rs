@@ -80,6 +80,7 @@ impl World {
             assert!(gone.values().all(|g| *g < job.generation), "job {id} lost epochs of a generation that goes on");
             self.lost.entry(id).or_default().extend(gone);
             self.generations.insert(id, job.generation);
+            self.broken.remove(&id);
         }
         let fails = self.chance(3);
         self.later(100, 20_000, Due::Built { node, target, build, fails });
@@ -211,6 +212,15 @@ impl World {
             if missing.is_empty() {
                 self.uncollected.remove(&domain);
             }
+        }
+        if self.chance(3)
+            && let Some(job) = jobs.choose(&mut self.rng).and_then(|job| self.state.catalog.jobs.get(job))
+            && job.graph.backfills().next().is_some()
+        {
+            let (job, error) = (job.id, Error::internal("operator failed"));
+            self.count("operator failures");
+            self.broken.entry(job).or_insert(epoch);
+            self.step(Event::Executor { node, event: ExecutorEvent::OperatorFailed { domain, attempt, job, operator: "Sim".into(), error } });
         }
         let mut backfilled = Vec::new();
         for job in jobs.iter() {

@@ -1,0 +1,18 @@
+SELECT * FROM prices ORDER BY price;
+SELECT twice FROM prices WHERE price = 100;
+SELECT * FROM log;
+SELECT * FROM overall;
+INSERT INTO prices (price) VALUES (100), (100.00000000001);
+INSERT INTO log VALUES (100, 1);
+INSERT INTO empty VALUES (0.5);
+SELECT * FROM positive ORDER BY 1;
+SELECT * FROM logged ORDER BY 1;
+SELECT * FROM overall;
+INSERT INTO users (id) VALUES (2);
+ALTER TABLE users ADD more INT;
+SELECT * FROM users ORDER BY id;
+SELECT * FROM loaded ORDER BY id, value;
+SELECT next, total, mean, mean_id, ids, most, cost::numeric(9, 2), mean_cost::numeric(9, 2), kinds FROM sums ORDER BY 1;
+SELECT * FROM named ORDER BY 1, 2;
+SELECT * FROM largest;
+SELECT id, name FROM eddy_catalog.jobs WHERE name IN ('sums', 'named') ORDER BY id;

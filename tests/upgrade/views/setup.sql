@@ -1,0 +1,18 @@
+CREATE TABLE prices (price NUMERIC PRIMARY KEY, tags VARCHAR[], parts NUMERIC[], span INTERVAL, at TIMESTAMPTZ, raw BYTEA, day_time TIME, twice NUMERIC GENERATED ALWAYS AS (price * 2) STORED);
+INSERT INTO prices (price, tags, parts, span, at, raw, day_time) VALUES (1.5, ARRAY['a', 'b'], ARRAY[0.5, 1.0], INTERVAL '1 day', '2024-03-01 10:00:00+00', 'ab', '10:11:12');
+INSERT INTO prices (price) VALUES (-2), (100), (0.0000000001), (7);
+DELETE FROM prices WHERE price = 7;
+CREATE TABLE empty (n NUMERIC);
+CREATE TABLE log (n NUMERIC, fixed NUMERIC(38, 10)) APPEND ONLY;
+INSERT INTO log VALUES (1.5, 1.5), (1.5, 1.5);
+CREATE TABLE users (id INT PRIMARY KEY, admin BOOLEAN DEFAULT false NOT NULL, state VARCHAR DEFAULT 'new' NOT NULL, fine BOOLEAN NOT NULL DEFAULT (1 IS NOT NULL));
+INSERT INTO users (id, admin, state) VALUES (1, false, 'old');
+CREATE VIEW positive AS SELECT price FROM prices WHERE price > 0;
+CREATE MATERIALIZED VIEW logged AS SELECT price, count(n) AS times FROM positive LEFT JOIN log ON n = price GROUP BY price;
+CREATE MATERIALIZED VIEW overall AS SELECT sum(times) AS times, max(price) AS most FROM logged;
+CREATE SINK nowhere FROM overall WITH (connector = 'blackhole');
+CREATE SOURCE readings (id INT, value DOUBLE PRECISION AS id * 1.25, cost NUMERIC AS id * 0.5) WITH (connector = 'datagen', datagen.rows.per.second = '2', fields.id.kind = 'sequence', fields.id.start = '1', fields.id.end = '8') FORMAT PLAIN ENCODE JSON;
+CREATE TABLE loaded (id INT, value DOUBLE PRECISION AS id * 1.25, cost NUMERIC AS id * 0.5) WITH (connector = 'datagen', datagen.rows.per.second = '2', fields.id.kind = 'sequence', fields.id.start = '1', fields.id.end = '8') FORMAT PLAIN ENCODE JSON;
+CREATE MATERIALIZED VIEW sums AS SELECT id % 2 AS next, sum(value) AS total, avg(value) AS mean, avg(id) AS mean_id, sum(id) AS ids, max(value::int) AS most, sum(cost) AS cost, avg(cost) AS mean_cost, count(DISTINCT value) AS kinds FROM readings GROUP BY 1;
+CREATE MATERIALIZED VIEW named AS SELECT upper(state) || length(state) AS state, floor(value) AS value FROM readings JOIN users USING (id);
+CREATE MATERIALIZED VIEW largest AS SELECT max(total) AS total FROM sums;
