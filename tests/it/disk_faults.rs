@@ -131,8 +131,8 @@ async fn a_checkpoint_that_waits_eleven_minutes_for_one_node_keeps_the_files_of_
     }
     let disk = Disk::new();
     let cluster = Cluster::new(disk.0.path(), 1);
-    let _nodes = (cluster.start_metas(), cluster.start("healthy", "compute,compactor"), disk.node(&cluster, "compute", &free_address()));
-    let frontend = cluster.start("frontend", "frontend");
+    let _nodes = (cluster.start_metas(), cluster.start("healthy", "compute"), disk.node(&cluster, "compute", &free_address()));
+    let frontend = cluster.start("frontend", "frontend,compactor");
     let client = connect(&frontend).await;
     run(&client, "CREATE TABLE t (id int PRIMARY KEY); SET statement_timeout = '20s'").await;
     disk.set("fail", libc::EIO, "store/.tmp/");

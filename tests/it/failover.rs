@@ -23,10 +23,15 @@ struct Load {
 impl Load {
     async fn write(&self, client: &Client) {
         while !self.is_over.get() {
-            let (id, start) = (self.rows.replace(self.rows.get() + 1), Instant::now());
-            insist(client, &format!("INSERT INTO t VALUES ({id}, {})", id % 100)).await;
-            self.longest_write.set(self.longest_write.get().max(start.elapsed()));
+            let id = self.rows.replace(self.rows.get() + 1);
+            self.timed(client, &format!("INSERT INTO t VALUES ({id}, {})", id % 100)).await;
         }
+    }
+
+    async fn timed(&self, client: &Client, sql: &str) {
+        let start = Instant::now();
+        insist(client, sql).await;
+        self.longest_write.set(self.longest_write.get().max(start.elapsed()));
     }
 
     async fn progress(&self) {
@@ -59,11 +64,17 @@ async fn no_row_is_lost_when_compute_nodes_are_killed() {
     let frontend = cluster.start("frontend", "frontend");
     let clients = futures::future::join_all((0..4).map(|_| connect(&frontend))).await;
     run(&clients[0], SCHEMA).await;
+    let rare = connect(&frontend).await;
+    run(&rare, "CREATE TABLE idle (id int PRIMARY KEY)").await;
     let (load, mut pauses, mut random) = (Load::default(), Vec::new(), eddyline_env::random::seeded(39));
     let kills = async {
-        for _ in 0..if nightly() { 50 } else { 2 } {
+        for kill in 0..if nightly() { 50 } else { 2 } {
             let victim = random.random_range(0..3);
             computes[victim].child.kill().and_then(|()| computes[victim].child.wait()).expect("killed");
+            if kill % 8 == 7 {
+                // This table has had no commit during the last kills.
+                load.timed(&rare, &format!("INSERT INTO idle VALUES ({kill})")).await;
+            }
             sleep(Duration::from_millis(random.random_range(0..1000))).await;
             computes[victim] = start(victim).await;
             // Most kills come after shards have moved back, some while they move.

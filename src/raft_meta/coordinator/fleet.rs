@@ -321,6 +321,8 @@ impl Coordinator {
         }
         for domain in hit {
             self.fail_domain(domain, None, error.clone());
+            // Other nodes can take over at once. Only a commit resets the backoff, so that of an idle domain would grow with each loss.
+            self.domains.entry(domain).and_modify(|domain| domain.outages = domain.outages.min(1));
         }
         for target in resets {
             self.node_reset(node, target);

@@ -584,3 +584,39 @@ fn a_node_that_is_to_have_no_shards_gives_them_away_after_a_checkpoint() {
     rig.step(Event::Executor { node: other, event });
     assert_eq!(rig.injected_after_ms(1000), ["inject d1 a2 e3 Checkpoint [1]"], "it moves on");
 }
+
+#[test]
+fn the_backoff_of_an_idle_domain_does_not_grow_with_lost_nodes() {
+    let mut rig = Rig::new();
+    let (_, d, first) = rig.table("t");
+    for attempt in first + 1..first + 7 {
+        rig.step(Event::NodeDown { node: NODE, error: Error::unavailable("killed") });
+        rig.step(Event::NodeUp { node: NODE });
+        assert!(rig.after_ms(100).iter().any(|line| line.starts_with("build")), "attempt {attempt}");
+        rig.built(BuildTarget::Domain(DomainId(d), attempt));
+        rig.collected(d, attempt, 0, &[]);
+    }
+}
+
+#[test]
+fn the_fence_spares_a_checkpoint_in_flight_and_rejects_one_that_was_rolled_back() {
+    let mut rig = Rig::new();
+    let (t, d, a) = rig.table("t");
+    rig.step(Event::RequestCheckpoint { job: JobId(t) });
+    let epoch = *rig.epochs.last().unwrap();
+    let object = eddyline_protocol::fence::FileWriter::Checkpoint(epoch).object_name(1);
+    let file = eddyline_protocol::SstInfo { object, size_bytes: 1, rows: 1, tombstones: 0, tables: vec![], epochs: (epoch, epoch) };
+    let delta = VersionDelta { added: vec![(0, file)], ..VersionDelta::default() };
+    let commit = crate::command::EpochCommit { domain: DomainId(d), epoch, delta: delta.clone(), ready: vec![], generations: vec![] };
+    let late = Command { term: TERM, changes: vec![Change::CommitEpoch(Box::new(commit)), Change::CommitCompaction { delta }] };
+    let accepted = |rig: &mut Rig| {
+        rig.step(Event::AdvanceFence { ticket: 1, compactions_below: 0 });
+        rig.applied();
+        rig.state.clone().apply(&late, TERM).iter().filter(|outcome| **outcome == crate::command::Outcome::Done).count()
+    };
+    assert_eq!(accepted(&mut rig), 2, "its barrier is in flight");
+    rig.collected(d, a, 1, &[]);
+    assert_eq!(accepted(&mut rig), 2, "its upload is in flight");
+    rig.failed(a, t);
+    assert_eq!(accepted(&mut rig), 0);
+}

@@ -24,6 +24,8 @@ pub struct IoFaults {
     /// Of 1,000 operations so many are delayed, and about as many fail.
     per_mille: u32,
     longest_delay: Duration,
+    /// A fault point that is often delayed by seconds in this world, so that requests overtake each other.
+    congested: &'static str,
     is_enabled: AtomicBool,
     processes: Mutex<BTreeMap<&'static str, Arc<Process>>>,
     /// Until when the object store refuses all requests of a node.
@@ -34,7 +36,9 @@ pub struct IoFaults {
 impl IoFaults {
     pub fn new(seed: u64, per_mille: u32, longest_delay: Duration) -> Arc<Self> {
         let (is_enabled, processes, outages, counts) = Default::default();
-        Arc::new(IoFaults { random: Mutex::new(seeded(!seed)), per_mille, longest_delay, is_enabled, processes, outages, counts })
+        let mut random = seeded(!seed);
+        let congested = ["", "meta.request", "meta.request", "store.reply", "log.fsync"][random.random_range(0..5)];
+        Arc::new(IoFaults { random: Mutex::new(random), congested, per_mille, longest_delay, is_enabled, processes, outages, counts })
     }
 
     pub fn enable(&self, is_enabled: bool) {
@@ -85,6 +89,9 @@ impl IoFaults {
         if !is_blocking && random.random_ratio(self.per_mille, 1000) {
             disturbance.delay = self.longest_delay / (1 << random.random_range(0..10));
             self.count(&format!("{point} delayed"), 1);
+        }
+        if point == self.congested && random.random_ratio(1, 6) {
+            disturbance.delay += self.longest_delay.min(Duration::from_secs(40)).mul_f64(random.random_range(0.0..0.2));
         }
         let is_refused = point == "store.request" && self.outages.lock().get(node).is_some_and(|until| clock::now() < *until);
         // An error of the log ends the process.
