@@ -6,7 +6,7 @@
 use crate::shard::post_tick;
 use crate::worker::Worker;
 use actix::{Actor, Addr, Context, Handler, Message};
-use eddyline_env::{clock, spawn};
+use eddyline_env::{clock, simulation, spawn};
 use eddyline_protocol::VersionDelta;
 use eddyline_store::{DeletionAuthority, GARBAGE_AT_ONCE, Store};
 use eddyline_types::{Epoch, ErrorKind, Result};
@@ -93,7 +93,8 @@ impl Handler<Tick> for CompactionActor {
 
 impl CompactionActor {
     fn tick(&self, tick: &Tick) {
-        if self.lease.held().is_none() {
+        // A simulation also collects without the lease, as a process does that freezes right after this check.
+        if self.lease.held().is_none() && simulation::fail("lease.check").is_ok() {
             return;
         }
         // Under a steady load compactions may not end for hours, and what they leave behind is much.

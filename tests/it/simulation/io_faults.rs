@@ -85,6 +85,10 @@ impl IoFaults {
         if !self.is_enabled.load(Ordering::Relaxed) {
             return disturbance;
         }
+        if point == "lease.check" {
+            disturbance.error = random.random_ratio(1, 2).then(|| std::io::Error::other("stale"));
+            return disturbance;
+        }
         let is_blocking = point.starts_with("file.") || point.starts_with("directory.");
         if !is_blocking && random.random_ratio(self.per_mille, 1000) {
             disturbance.delay = self.longest_delay / (1 << random.random_range(0..10));

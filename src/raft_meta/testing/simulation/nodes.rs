@@ -220,7 +220,10 @@ impl World {
             let (job, error) = (job.id, Error::internal("operator failed"));
             self.count("operator failures");
             self.broken.entry(job).or_insert(epoch);
-            self.step(Event::Executor { node, event: ExecutorEvent::OperatorFailed { domain, attempt, job, operator: "Sim".into(), error } });
+            self.step(Event::Executor {
+                node,
+                event: ExecutorEvent::OperatorFailed { domain, attempt, job, operator: "Sim".into(), error },
+            });
         }
         let mut backfilled = Vec::new();
         for job in jobs.iter() {
