@@ -1,15 +1,19 @@
 //! Settings: as typed (flag, `EDDYLINE_*` variable, file, default, in this order), then resolved.
 //!
-//! An unknown key, a value of the wrong form or an unreadable file is an error of one line. Nothing below this module sees an `Option`
+//! An unknown key in the file, a value of the wrong form or an unreadable file is an error of one line. Nothing below this module sees an `Option`
 //! or a text where a number is meant.
 
+mod environment;
+mod machine;
 mod units;
+
+pub use environment::unknown_variables;
 
 use clap::Args;
 use eddyline_connect::access::Access;
 use eddyline_protocol::node::Role;
 use eddyline_session::tls::ClientTls;
-use figment::providers::{Env, Format, Serialized, Toml};
+use figment::providers::{Format, Serialized, Toml};
 use figment::{Figment, Profile};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
@@ -17,141 +21,138 @@ use std::path::PathBuf;
 use std::time::Duration;
 use units::{address, duration, number, size, time};
 
-/// Variables with our prefix that are not settings.
-const NOT_SETTINGS: &[&str] = &["failpoints", "config", "url"];
-
 /// Flags of every subcommand that starts a server.
 #[derive(Args, Clone, Debug, Default, Serialize)]
 pub struct Flags {
-    /// Directory for the meta log and, unless --store-url says otherwise, the store [default: ./eddyline-data]
+    /// Directory for the meta log and, by default, the object store [default: ./eddyline-data]
     #[arg(long, value_name = "DIR")]
     #[serde(skip_serializing_if = "Option::is_none")]
     data_dir: Option<String>,
-    /// Where state is kept: fs:///dir, memory:// or s3://bucket/prefix?... [default: the data directory]
+    /// Object store for state: a path, fs:///dir, memory:// or s3://bucket/prefix?region=... [default: `store` in the data directory]
     #[arg(long, value_name = "URL")]
     #[serde(skip_serializing_if = "Option::is_none")]
     store_url: Option<String>,
-    /// Address of the Postgres wire [default: 127.0.0.1:4566]
+    /// Listen address for the Postgres wire protocol [default: 127.0.0.1:4566]
     #[arg(long, value_name = "ADDRESS")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pg_listen: Option<String>,
-    /// Address of HTTP: REST, console, metrics, health [default: 127.0.0.1:4567]
+    /// Listen address for HTTP: REST, console, metrics and health checks [default: 127.0.0.1:4567]
     #[arg(long, value_name = "ADDRESS")]
     #[serde(skip_serializing_if = "Option::is_none")]
     http_listen: Option<String>,
-    /// Names of the Internet under which HTTP clients call this server, separated by commas; addresses and local names need none [default: none]
+    /// Allowed Host header names, comma-separated; IP addresses and names without a dot are always allowed
     #[arg(long, value_name = "NAMES")]
     #[serde(skip_serializing_if = "Option::is_none")]
     http_hosts: Option<String>,
-    /// Other sites whose pages may use this server over HTTP: scheme and host of each, separated by commas [default: none]
+    /// Allowed CORS origins (scheme and host), comma-separated
     #[arg(long, value_name = "ORIGINS")]
     #[serde(skip_serializing_if = "Option::is_none")]
     http_origins: Option<String>,
-    /// Folders whose files sources may read, separated by commas [default: all but those of the system and hidden ones]
+    /// Directories that file sources may read, comma-separated [default: all except system and hidden ones]
     #[arg(long, value_name = "DIRS")]
     #[serde(skip_serializing_if = "Option::is_none")]
     file_roots: Option<String>,
-    /// Endpoints of object stores that sources of users who are no superusers may read, separated by commas [default: Amazon's]
+    /// S3 endpoints that sources of non-superusers may read besides Amazon's, comma-separated
     #[arg(long, value_name = "URLS")]
     #[serde(skip_serializing_if = "Option::is_none")]
     store_endpoints: Option<String>,
-    /// Superusers' sources may read the buckets that the machine's own identity opens
+    /// Let sources of superusers read S3 with the machine's own credentials
     #[arg(long)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     cloud_identity: bool,
-    /// Session variables for clients that set no others, separated by semicolons, e.g. "statement_timeout=1min;lock_timeout=10s"
+    /// Default session variables, separated by semicolons, e.g. "statement_timeout=1min;lock_timeout=10s"
     #[arg(long, value_name = "SETTINGS")]
     #[serde(skip_serializing_if = "Option::is_none")]
     session_defaults: Option<String>,
-    /// Shards of a parallel fragment [default: the number of cores]
+    /// Shards per parallel fragment [default: the number of cores]
     #[arg(long, value_name = "N")]
     #[serde(skip_serializing_if = "Option::is_none")]
     parallelism: Option<String>,
-    /// Memory for state, buffers and caches, e.g. 8GiB [default: half of the machine's]
+    /// Memory for state, buffers and caches, e.g. 8GiB [default: half of the machine's or container's memory]
     #[arg(long, value_name = "SIZE")]
     #[serde(skip_serializing_if = "Option::is_none")]
     memory_limit: Option<String>,
-    /// Disk for what is read from and written to a store behind a network, in the data directory, e.g. 50GiB; 0: none [default: 0]
+    /// Size of the local cache for a remote object store, e.g. 50GiB; 0 disables it [default: 0]
     #[arg(long, value_name = "SIZE")]
     #[serde(skip_serializing_if = "Option::is_none")]
     disk_cache: Option<String>,
-    /// How often results become visible while rows flow [default: 100ms]
+    /// Interval at which streaming results become visible [default: 100ms]
     #[arg(long, value_name = "TIME")]
     #[serde(skip_serializing_if = "Option::is_none")]
     barrier_interval: Option<String>,
-    /// How often state becomes durable while rows flow [default: 1s]
+    /// Interval at which streaming state becomes durable [default: 1s]
     #[arg(long, value_name = "TIME")]
     #[serde(skip_serializing_if = "Option::is_none")]
     checkpoint_interval: Option<String>,
-    /// How long tables and views can be read as they were, with FOR SYSTEM_TIME AS OF, e.g. 1h; 0s: not at all [default: 0s]
+    /// History kept for FOR SYSTEM_TIME AS OF, e.g. 1h; 0s disables time travel [default: 0s]
     #[arg(long, value_name = "TIME")]
     #[serde(skip_serializing_if = "Option::is_none")]
     time_travel_retention: Option<String>,
-    /// How long eddy_catalog.errors has its records, at the least [default: 30d]
+    /// Minimum retention of records in eddy_catalog.errors [default: 30d]
     #[arg(long, value_name = "TIME")]
     #[serde(skip_serializing_if = "Option::is_none")]
     error_retention: Option<String>,
-    /// Rows that a new view reads at a time of what its inputs hold [default: 4096]
+    /// Rows per backfill batch; smaller batches delay running views less [default: 4096]
     #[arg(long, value_name = "N")]
     #[serde(skip_serializing_if = "Option::is_none")]
     backfill_rows: Option<String>,
-    /// Roles of this process in a cluster: meta, compute, compactor, frontend, separated by commas [default: it is alone and does all]
+    /// Cluster roles of this process, comma-separated: meta, compute, compactor, frontend [default: standalone]
     #[arg(long, value_name = "ROLES")]
     #[serde(skip_serializing_if = "Option::is_none")]
     roles: Option<String>,
-    /// Addresses of the cluster's meta nodes, separated by commas; the first one founds it
+    /// Addresses of the meta nodes, comma-separated; the first one bootstraps the cluster
     #[arg(long, value_name = "ADDRESSES")]
     #[serde(skip_serializing_if = "Option::is_none")]
     meta: Option<String>,
-    /// Address for other nodes of the cluster [default: 127.0.0.1:4568]
+    /// Listen address for traffic between nodes [default: 127.0.0.1:4568]
     #[arg(long, value_name = "ADDRESS")]
     #[serde(skip_serializing_if = "Option::is_none")]
     listen: Option<String>,
-    /// Address under which other nodes reach this one [default: that of --listen]
+    /// Address at which other nodes reach this one [default: the listen address]
     #[arg(long, value_name = "ADDRESS")]
     #[serde(skip_serializing_if = "Option::is_none")]
     advertise: Option<String>,
-    /// Certificate (PEM) for its address, which it shows other nodes: they talk over TLS then, all or none of them
+    /// Certificate (PEM) for mutual TLS between nodes; set it on all nodes or none
     #[arg(long, value_name = "FILE")]
     #[serde(skip_serializing_if = "Option::is_none")]
     cluster_cert: Option<String>,
-    /// Private key (PEM) of --cluster-cert
+    /// Private key (PEM) of the node certificate
     #[arg(long, value_name = "FILE")]
     #[serde(skip_serializing_if = "Option::is_none")]
     cluster_key: Option<String>,
-    /// Certificate (PEM) of the authority that has signed those of all nodes
+    /// CA certificate (PEM) that signed the node certificates
     #[arg(long, value_name = "FILE")]
     #[serde(skip_serializing_if = "Option::is_none")]
     cluster_ca: Option<String>,
-    /// Certificate (PEM) that clients see, with those between it and its authority: HTTP becomes HTTPS, and Postgres clients may use TLS
+    /// Server certificate chain (PEM); switches HTTP to HTTPS and enables TLS for Postgres clients
     #[arg(long, value_name = "FILE")]
     #[serde(skip_serializing_if = "Option::is_none")]
     tls_cert: Option<String>,
-    /// Private key (PEM) of --tls-cert
+    /// Private key (PEM) of the server certificate
     #[arg(long, value_name = "FILE")]
     #[serde(skip_serializing_if = "Option::is_none")]
     tls_key: Option<String>,
-    /// Certificate (PEM) of an authority: each client has to use TLS then, and show a certificate that it has signed
+    /// CA certificate (PEM); requires TLS and a client certificate signed by it
     #[arg(long, value_name = "FILE")]
     #[serde(skip_serializing_if = "Option::is_none")]
     tls_client_ca: Option<String>,
-    /// Password that root gets if it has none yet; @FILE: the first line of a file
+    /// Initial password of root, used only if it has none; @FILE reads the first line of a file
     #[arg(long, value_name = "PASSWORD")]
     #[serde(skip_serializing_if = "Option::is_none")]
     root_password: Option<String>,
-    /// Serve other machines although nobody needs a password
+    /// Allow listening on non-loopback addresses without authentication
     #[arg(long)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     allow_anybody: bool,
-    /// A new data directory goes on from a backup in the object store, by its name or "latest"; the database that made it must not run any more
+    /// Restore a backup (a name or "latest") into an empty data directory; stop the old database first
     #[arg(long, value_name = "BACKUP")]
     #[serde(skip_serializing_if = "Option::is_none")]
     restore: Option<String>,
-    /// Start with all domains paused
+    /// Start with all sources paused
     #[arg(long)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     paused: bool,
-    /// What to log: error, warn, info, debug, trace, or a filter such as eddyline_store=debug [default: info]
+    /// Log level (error, warn, info, debug, trace) or a filter such as eddyline_store=debug [default: info]
     #[arg(long, value_name = "FILTER")]
     #[serde(skip_serializing_if = "Option::is_none")]
     log: Option<String>,
@@ -443,8 +444,7 @@ impl Flags {
             }
             figment = figment.merge(Toml::file_exact(file));
         }
-        let variables = Env::prefixed("EDDYLINE_").ignore(NOT_SETTINGS);
-        Ok(figment.merge(variables).merge(Serialized::from(self, Profile::Default)))
+        Ok(figment.merge(environment::Variables).merge(Serialized::from(self, Profile::Default)))
     }
 
     /// The settings that hold.
@@ -499,7 +499,7 @@ fn defaults() -> Typed {
         cloud_identity: false,
         session_defaults: String::new(),
         parallelism: Number::Plain(cores),
-        memory_limit: Number::Plain(machine_memory_bytes() / 2),
+        memory_limit: Number::Plain(machine::memory_bytes("/".as_ref()) / 2),
         disk_cache: Number::Plain(0),
         barrier_interval: "100ms".into(),
         checkpoint_interval: "1s".into(),
@@ -536,14 +536,6 @@ fn session_defaults(text: &str) -> Result<Vec<(String, String)>, ConfigError> {
         None => Err(ConfigError(format!("session_defaults must be like statement_timeout=1min;lock_timeout=10s, not {setting}"))),
     };
     settings.map(pair).collect()
-}
-
-fn machine_memory_bytes() -> u64 {
-    let kib = std::fs::read_to_string("/proc/meminfo").ok().and_then(|text| {
-        let line = text.lines().find(|l| l.starts_with("MemTotal:"))?;
-        line.split_whitespace().nth(1)?.parse::<u64>().ok()
-    });
-    kib.map_or(4 << 30, |kib| kib * 1024)
 }
 
 impl Typed {
@@ -654,6 +646,16 @@ mod tests {
         let lines = flags.explain().expect("valid");
         assert!(lines.iter().any(|l| l.starts_with("pg_listen") && l.ends_with("# flag")), "{lines:?}");
         assert!(lines.iter().any(|l| l.starts_with("http_listen") && l.ends_with("# default")), "{lines:?}");
+    }
+
+    #[test]
+    fn the_sample_file_has_every_setting_with_its_default() {
+        let text = include_str!("../config/eddyline.toml");
+        let mut wanted = toml::Table::try_from(defaults()).expect("a table");
+        for by_machine in ["parallelism", "memory_limit"] {
+            assert!(wanted.remove(by_machine).is_some() && text.contains(&format!("# {by_machine} = ")));
+        }
+        assert_eq!(text.parse::<toml::Table>().expect("TOML"), wanted);
     }
 
     #[test]

@@ -11,7 +11,7 @@ use tokio_postgres::{NoTls, SimpleQueryMessage};
 /// Arguments of `eddyline demo`.
 #[derive(Parser)]
 pub struct Args {
-    /// Ends by itself after so many seconds (0: runs until Ctrl-C)
+    /// Exit after this many seconds; 0 runs until Ctrl-C
     #[arg(long, default_value_t = 0)]
     seconds: u64,
     #[command(flatten)]

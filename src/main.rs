@@ -4,6 +4,7 @@ use clap::{CommandFactory, Parser, Subcommand};
 use eddyline::config::Flags;
 use eddyline::{Node, bench, demo, shell};
 use eddyline_protocol::node::Role;
+use std::io::Write;
 use std::process::ExitCode;
 
 mod heap_unsafe;
@@ -17,7 +18,7 @@ const EXIT_USAGE: u8 = 2;
 #[derive(Parser)]
 #[command(
     name = "eddyline",
-    version,
+    version = concat!(env!("CARGO_PKG_VERSION"), " (", env!("BUILD_COMMIT"), ")"),
     about = "A streaming database: SQL views over event streams, always fresh.",
     args_conflicts_with_subcommands = true
 )]
@@ -30,26 +31,31 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Everything in one process (the default)
+    /// Run all roles in one process (the default)
     Standalone(Flags),
-    /// Decides: a member of a cluster's Raft group
+    /// Run a meta node: a member of the cluster's Raft group
     Meta(Flags),
-    /// Runs the shards of a cluster
+    /// Run a compute node, which executes streaming jobs
     Compute(Flags),
-    /// Merges a cluster's files
+    /// Run a compactor node
     Compactor(Flags),
-    /// Answers a cluster's clients
+    /// Run a frontend node, which serves the Postgres wire protocol and REST
     Frontend(Flags),
-    /// Runs the tutorial on a throw-away directory and shows the view changing live
+    /// Run the tutorial in a temporary directory and show the view live
     Demo(demo::Args),
-    /// A small SQL shell
+    /// Open a SQL shell
     Sql(shell::Args),
-    /// Operates a running server
+    /// Administer a running server
     Ctl(shell::CtlArgs),
-    /// Measures
+    /// Run benchmarks
     Bench(bench::Args),
-    /// Prints the settings that hold, with the source of each
+    /// Print the effective settings and the source of each
     Config(Flags),
+    /// Print a shell completion script
+    Completions {
+        /// The shell to generate it for
+        shell: clap_complete::Shell,
+    },
 }
 
 fn main() -> ExitCode {
@@ -62,6 +68,12 @@ fn main() -> ExitCode {
         return ExitCode::from(EXIT_USAGE);
     }
     eddyline_session::budget::install_meter(heap_unsafe::held_by_thread);
+    if !matches!(cli.command, Some(Command::Sql(_) | Command::Ctl(_) | Command::Completions { .. })) {
+        let unknown = eddyline::config::unknown_variables();
+        if !unknown.is_empty() {
+            eprintln!("eddyline: warning: ignoring environment variables that are not settings: {}", unknown.join(", "));
+        }
+    }
     match cli.command {
         None => serve(&cli.flags),
         Some(Command::Standalone(flags)) => serve(&flags),
@@ -73,6 +85,11 @@ fn main() -> ExitCode {
         Some(Command::Sql(args)) => shell::run(args),
         Some(Command::Ctl(args)) => shell::ctl(args),
         Some(Command::Bench(args)) => bench::run(args),
+        Some(Command::Completions { shell }) => {
+            let mut script = Vec::new();
+            clap_complete::generate(shell, &mut Cli::command(), "eddyline", &mut script);
+            std::io::stdout().write_all(&script).map_or_else(|error| wrong(&error), |()| ExitCode::SUCCESS)
+        }
         Some(Command::Config(flags)) => match flags.explain() {
             Ok(lines) => {
                 lines.iter().for_each(|l| println!("{l}"));

@@ -21,10 +21,10 @@ use typing::{Line, Typing};
 /// Arguments of `eddyline sql`.
 #[derive(Parser)]
 pub struct Args {
-    /// Runs these statements and ends; may be given several times
+    /// Run these statements and exit; can be repeated
     #[arg(short, long = "command", value_name = "SQL")]
     command: Vec<String>,
-    /// Where the server is
+    /// Connection URL
     #[arg(long, default_value = "postgres://root@127.0.0.1:4566/dev", env = "EDDYLINE_URL")]
     url: String,
 }
@@ -34,70 +34,70 @@ pub struct Args {
 pub struct CtlArgs {
     #[command(subcommand)]
     command: Ctl,
-    /// Answers as JSON, an array of objects on a line for each table
+    /// Print JSON: one array of objects per line and result
     #[arg(long, global = true)]
     json: bool,
-    /// Where the server is
+    /// Connection URL
     #[arg(long, global = true, default_value = "postgres://root@127.0.0.1:4566/dev", env = "EDDYLINE_URL")]
     url: String,
 }
 
 #[derive(Subcommand)]
 enum Ctl {
-    /// Jobs, how fresh they are, and nodes
+    /// Show jobs, their freshness, and nodes
     Status,
-    /// Nodes of the cluster
+    /// List the cluster's nodes
     Members,
-    /// Moves all shards of a compute node to others; it gets none until it starts again
+    /// Move all shards off a compute node; it gets none until it restarts
     Drain {
-        /// Its number, as `members` shows it
+        /// Node ID, as listed by `members`
         node: u32,
     },
-    /// Makes a meta node lead the others
+    /// Transfer Raft leadership to a meta node
     TransferLeader {
-        /// Its number, as `members` shows it
+        /// Node ID, as listed by `members`
         node: u32,
     },
-    /// Makes a node that runs no more leave the cluster
+    /// Remove a stopped node from the cluster
     Remove {
-        /// Its number, as `members` shows it
+        /// Node ID, as listed by `members`
         node: u32,
     },
-    /// Gives a table, view, index or sink another number of shards
+    /// Change the parallelism of a table, view, index or sink
     Rescale {
-        /// Its name
+        /// Relation name
         relation: String,
-        /// How many; 0: as many as the cluster gives new ones
+        /// Number of shards; 0 selects the cluster's default
         shards: u32,
     },
-    /// Keeps what is committed now; a new database goes on from there with --restore
+    /// Back up the committed state; restore it with --restore
     Backup {
-        /// Its name [default: the time]
+        /// Backup name [default: the current time]
         name: Option<String>,
-        /// Forgets the backup of this name instead
+        /// Delete the named backup instead
         #[arg(long, requires = "name")]
         drop: bool,
     },
-    /// Writes a file for who is to say what is wrong: what runs, what fails, settings and metrics; no rows, no secrets
+    /// Write a diagnostic report with jobs, errors, settings and metrics, but no rows or secrets
     Diagnose {
-        /// Where to [default: eddyline-diagnosis-TIME.json]
+        /// Output file [default: eddyline-diagnosis-TIME.json]
         file: Option<PathBuf>,
-        /// Where the server answers HTTP, if not where its settings say: host:port
+        /// The server's HTTP address (host:port), if it differs from its settings
         #[arg(long)]
         http: Option<String>,
     },
-    /// Merges all files of the store into one run and waits for it: deleted and superseded rows take no room any more
+    /// Run a full compaction and wait for it; reclaims the space of deleted and overwritten rows
     Compact,
-    /// The store
+    /// Inspect the state store
     #[command(subcommand)]
     Store(StoreCommand),
 }
 
 #[derive(Subcommand)]
 enum StoreCommand {
-    /// Files of the current version
+    /// List the SST files of the current version
     List,
-    /// Reads all of them and lists what is wrong: checksums, order, what they say of each other; fails if anything is
+    /// Verify checksums, key order and metadata of all SST files; fails on corruption
     Verify,
 }
 

@@ -31,13 +31,13 @@ const SHORT: usize = 100;
 /// Arguments of `eddyline bench kv`.
 #[derive(Parser)]
 pub struct Args {
-    /// How many keys
+    /// Number of keys
     #[arg(long, default_value_t = 5_000_000)]
     keys: u64,
     /// Point reads of each kind; a hundredth as many scans
     #[arg(long, default_value_t = 500_000)]
     reads: usize,
-    /// Where the store is; a temporary directory if it is not given
+    /// Object store [default: a temporary directory]
     #[arg(long, value_name = "URL")]
     store_url: Option<String>,
     /// One JSON object per line

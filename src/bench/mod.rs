@@ -17,9 +17,9 @@ pub struct Args {
 
 #[derive(Subcommand)]
 enum Bench {
-    /// Nexmark queries: source, actors, store, checkpoints on
+    /// Nexmark throughput, end to end with checkpoints
     Nexmark(nexmark::Args),
-    /// How long statements take: INSERT until it is visible in a view, CREATE MATERIALIZED VIEW, SELECT; and what idling costs
+    /// Latency of INSERT, CREATE MATERIALIZED VIEW and SELECT, and idle CPU usage
     Latency(latency::Args),
     /// The state store alone: loads, point reads, scans
     Kv(kv::Args),

@@ -73,7 +73,7 @@ pub const TABLES: [(&str, &str); 3] = [
 /// What the query's result goes into.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Sink {
-    /// Counted and forgotten
+    /// Count and discard the rows
     Blackhole,
     /// A materialized view
     View,
@@ -94,7 +94,7 @@ pub struct Args {
     /// A folder with person.parquet, auction.parquet and bid.parquet instead of the generator
     #[arg(long, value_name = "DIR")]
     input: Option<String>,
-    /// Generates all events before the clock starts: the figure is the engine's alone
+    /// Generate all events before timing, to exclude the generator's cost
     #[arg(long)]
     preload: bool,
     /// Live groups of `agg`

@@ -33,8 +33,39 @@ fn an_unknown_key_in_a_file_or_variable() {
     std::fs::write(&file, "checkpoint_intervall = \"1s\"\n").expect("written");
     assert!(refused(&["standalone", "--config", &file.display().to_string()]).contains("checkpoint_intervall"));
     let output = program().arg("config").env("EDDYLINE_CHEKPOINT_INTERVAL", "1s").output().expect("runs");
-    assert_eq!(output.status.code(), Some(2));
-    assert!(String::from_utf8_lossy(&output.stderr).contains("chekpoint_interval"), "{output:?}");
+    assert_eq!(output.status.code(), Some(0));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("EDDYLINE_CHEKPOINT_INTERVAL"), "{output:?}");
+}
+
+#[tokio::test]
+async fn a_server_starts_with_the_variables_of_a_kubernetes_pod() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let variables =
+        [("EDDYLINE_SERVICE_HOST", "127.0.0.1"), ("EDDYLINE_PORT", "tcp://127.0.0.1:4566"), ("EDDYLINE_ROOT_PASSWORD", "0123456")];
+    let server = Server::start_with(dir.path(), &[], &variables);
+    let login = |password: &str| output(&["sql", "-c", "SELECT 1", "--url", &format!("postgres://root:{password}@{}/dev", server.pg)]);
+    assert!(login("0123456").status.success());
+    assert!(!login("123456").status.success());
+}
+
+#[test]
+fn version_and_completions() {
+    let text = |words: &[&str]| String::from_utf8(output(words).stdout).expect("text");
+    assert_eq!(text(&["--version"]).trim(), format!("eddyline {} ({})", env!("CARGO_PKG_VERSION"), env!("BUILD_COMMIT")));
+    let script =
+        text(&["completions", "bash"]) + "COMP_WORDS=(eddyline ctl tr); COMP_CWORD=2; _eddyline eddyline tr ctl; echo \"${COMPREPLY[@]}\"";
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    std::fs::write(&file, script).expect("written");
+    let completed = std::process::Command::new("bash").arg(file.path()).output().expect("bash runs");
+    assert_eq!(String::from_utf8_lossy(&completed.stdout).trim(), "transfer-leader", "{completed:?}");
+    assert!(refused(&["completions", "cmd"]).contains("cmd"));
+}
+
+#[test]
+fn the_allocator_options_are_in_the_binary() {
+    let output = program().arg("--version").env("_RJEM_MALLOC_CONF", "confirm_conf:true").output().expect("runs");
+    let text = String::from_utf8_lossy(&output.stderr);
+    assert!(text.lines().any(|line| line.contains("global variable malloc_conf") && line.contains("dirty_decay_ms:500")), "{text}");
 }
 
 #[test]

@@ -268,19 +268,18 @@ mod tests {
     fn documentation() -> String {
         let mut out = String::from(
             "# Functions and operators\n\n\
-             They have PostgreSQL's names, signatures and errors, and were compared with PostgreSQL 15 over a grid of arguments: \
-             `EDDYLINE_POSTGRES='host=... user=...' cargo test --release -p eddyline -p one-feature-set --test it functions_are`. What is not listed here or in \
-             [sql.md](sql.md) does not exist. This page is made from the registry: `cargo xtask bless`.\n\n\
-             Arithmetic, comparisons, `extract`, `date_part`, `date_trunc`, `round`, `trunc`, `ceil`, `floor`, `AT TIME ZONE`, `coalesce`, `nullif`, `greatest`, \
-             `least`, `now()`, aggregates and window functions are in sql.md.\n\n\
-             Known differences: NUMERIC has 38 digits before and 38 after the point, no NaN, and is shown without zeros at its end where it has no precision; there is \
-             no negative zero; JSON is JSONB; regular expressions have no references back and no looks ahead, and of several alternatives the first that fits \
-             counts, not the longest; `array_fill` makes one dimension.\n",
+             Functions have PostgreSQL's names, signatures and errors. The nightly tests compare them with PostgreSQL 15 over a grid of arguments. \
+             `cargo xtask bless` generates this page from the function registry.\n\n\
+             Arithmetic, comparisons, conditional expressions, rounding, date fields, aggregates and window functions are listed under \
+             [expressions](sql.md#expressions).\n\n\
+             Differences from PostgreSQL, besides [the general ones](sql.md#differences-from-postgresql):\n\n\
+             - Regular expressions support neither backreferences nor lookahead. An alternation takes the first match, not the longest.\n\
+             - `array_fill` makes one dimension only.\n",
         );
         for (chapter, overloads) in chapters() {
             let shown: Vec<&Overload> =
                 overloads.iter().filter(|o| !o.name.starts_with("eddy_") && !matches!(o.name, "similar_to" | "trim")).collect();
-            let _ = write!(out, "\n## {chapter}\n\n| | |\n|---|---|\n");
+            let _ = write!(out, "\n## {chapter}\n\n| Name | Signatures |\n|---|---|\n");
             let mut names: Vec<&str> = shown.iter().map(|o| o.name).collect();
             names.dedup();
             names.sort_unstable();
