@@ -2,10 +2,10 @@
 FROM rust:1-bookworm AS build
 WORKDIR /src
 COPY . .
-RUN cargo build --release --bin eddyline
+RUN cargo build --locked --release --bin eddyline && strip target/release/eddyline
 
 FROM debian:bookworm-slim
-RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates && rm -rf /var/lib/apt/lists/* \
+RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates libssl3 zlib1g && rm -rf /var/lib/apt/lists/* \
     && useradd --system --create-home --home-dir /var/lib/eddyline eddyline && install -d -o eddyline /store
 COPY --from=build /src/target/release/eddyline /usr/local/bin/eddyline
 USER eddyline
