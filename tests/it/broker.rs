@@ -14,35 +14,41 @@ use std::time::Duration;
 
 const BROKER: &str = "noida-db==0.2.3";
 
-/// A Python environment with these packages, made once beside the build's files; `None` where they cannot be installed, which is an error in CI.
-pub fn python(name: &str, packages: &[&str]) -> Option<PathBuf> {
+/// A Python environment with these packages, made once beside the build's files.
+pub fn python(name: &str, packages: &[&str]) -> PathBuf {
+    install(name, "python3 with venv (Debian: python3-venv) and access to PyPI", |home| {
+        succeeds(Command::new("python3").args(["-m", "venv"]).arg(home))
+            && succeeds(Command::new(home.join("bin/pip")).args(["install", "-q"]).args(packages))
+    })
+}
+
+pub fn succeeds(command: &mut Command) -> bool {
+    command.stdout(Stdio::null()).status().is_ok_and(|s| s.success())
+}
+
+/// The folder that `attempt` fills, once for all test processes.
+pub fn install(name: &str, needs: &str, attempt: impl Fn(&Path) -> bool) -> PathBuf {
     let home = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
-    let done = |command: &mut Command| command.stdout(Stdio::null()).status().is_ok_and(|s| s.success());
+    let lock = std::fs::File::create(home.with_file_name(format!("{name}.lock"))).expect("a file can be written");
+    lock.lock().expect("a lock");
     let complete = home.join("complete");
-    for _ in 0..3 {
-        if complete.exists() {
-            return Some(home);
-        }
-        if done(Command::new("python3").args(["-m", "venv"]).arg(&home))
-            && done(Command::new(home.join("bin/pip")).args(["install", "-q"]).args(packages))
-        {
-            std::fs::write(&complete, "").expect("a file can be written");
-        }
+    if !complete.exists() {
+        assert!((0..3).any(|_| attempt(&home)), "cannot install {name}: this test needs {needs}");
+        std::fs::write(&complete, "").expect("a file can be written");
     }
-    assert!(std::env::var_os("CI").is_none(), "{packages:?} cannot be installed");
-    println!("skipped: {packages:?} cannot be installed");
-    None
+    home
 }
 
 /// The broker's program.
-pub fn program() -> Option<PathBuf> {
+pub fn program() -> PathBuf {
     if let Some(given) = std::env::var_os("EDDYLINE_KAFKA") {
-        return Some(given.into());
+        return given.into();
     }
     // The program itself: the one in `bin` would start it as a child, which outlives it.
-    let home = python(BROKER, &[BROKER])?;
+    let home = python(BROKER, &[BROKER]);
     let versions = std::fs::read_dir(home.join("lib")).expect("the environment has packages");
-    versions.flatten().map(|python| python.path().join("site-packages/noida_db/noida-db")).find(|program| program.exists())
+    let mut programs = versions.flatten().map(|python| python.path().join("site-packages/noida_db/noida-db"));
+    programs.find(|program| program.exists()).expect("the package has the broker")
 }
 
 pub struct Broker {

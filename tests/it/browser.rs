@@ -1,6 +1,6 @@
 //! A real browser (Chromium) with pages that would like to run SQL: no page of another site can, not even one whose name suddenly means this server.
 
-use crate::harness::{Server, nightly, run, until, value};
+use crate::harness::{Server, run, until, value};
 use std::path::Path;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -80,10 +80,8 @@ async fn visit(profile: &Path, url: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "nightly"]
 async fn the_console_shows_what_there_is() {
-    if !nightly() {
-        return;
-    }
     let (dir, profile) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
     let server = Server::start(dir.path());
     let client = server.connect().await;
@@ -105,10 +103,8 @@ async fn the_console_shows_what_there_is() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "nightly"]
 async fn pages_of_other_sites_run_no_sql() {
-    if !nightly() {
-        return;
-    }
     let (dir, profile) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
     let server = Server::start(dir.path());
     let client = server.connect().await;

@@ -280,6 +280,7 @@ async fn shards_move_without_a_failed_statement_and_a_new_cluster_goes_on_from_a
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs ../shared"]
 async fn flights_and_nexmark_have_their_results_on_three_nodes() {
     let dir = tempfile::tempdir().expect("a directory");
     let cluster = Cluster::new(dir.path(), 1);

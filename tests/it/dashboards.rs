@@ -68,10 +68,8 @@ async fn every_metric_of_dashboards_and_alerts_exists() {
 
 /// `promtool` comes with the package `prometheus`.
 #[test]
+#[ignore = "nightly"]
 fn alerts_come_when_they_should() {
-    if !nightly() {
-        return;
-    }
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("config");
     for arguments in [["check", "rules", "alerts.yml"], ["test", "rules", "alerts_test.yml"]] {
         let output = Command::new("promtool").args(arguments).current_dir(&folder).output().expect("promtool runs");
@@ -114,10 +112,8 @@ impl Drop for Prometheus {
 
 /// With a Prometheus that scrapes the server. Install the package `prometheus`, or say where the program is in `EDDYLINE_PROMETHEUS`.
 #[tokio::test]
+#[ignore = "nightly"]
 async fn every_panel_has_data() {
-    if !nightly() {
-        return;
-    }
     let dir = tempfile::tempdir().expect("a directory");
     let server = busy_server(&dir.path().join("data")).await;
     let client = server.connect().await;

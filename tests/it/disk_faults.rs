@@ -4,7 +4,7 @@
 #![cfg(target_os = "linux")]
 
 use crate::cluster::{Cluster, Node, connect, free_address, insist};
-use crate::harness::{PATIENCE, Server, exit_code, nightly, program, rows, run, value};
+use crate::harness::{PATIENCE, Server, exit_code, program, rows, run, value};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -87,10 +87,8 @@ async fn a_blocked_fsync_does_not_block_queries() {
 }
 
 #[tokio::test]
+#[ignore = "nightly"]
 async fn a_compaction_that_commits_after_its_timeout_keeps_its_files() {
-    if !nightly() {
-        return;
-    }
     let disk = Disk::new();
     let (server, client) = disk.server().await;
     let other = server.connect().await;
@@ -107,10 +105,8 @@ async fn a_compaction_that_commits_after_its_timeout_keeps_its_files() {
 }
 
 #[tokio::test]
+#[ignore = "nightly"]
 async fn a_clock_step_during_a_compaction_deletes_nothing() {
-    if !nightly() {
-        return;
-    }
     let disk = Disk::new();
     let (_server, client) = disk.server().await;
     disk.set("slow", 25_000, "raft.redb");
@@ -125,10 +121,8 @@ async fn a_clock_step_during_a_compaction_deletes_nothing() {
 }
 
 #[tokio::test]
+#[ignore = "nightly"]
 async fn a_checkpoint_that_waits_eleven_minutes_for_one_node_keeps_the_files_of_the_other() {
-    if !nightly() {
-        return;
-    }
     let disk = Disk::new();
     let cluster = Cluster::new(disk.0.path(), 1);
     let _nodes = (cluster.start_metas(), cluster.start("healthy", "compute"), disk.node(&cluster, "compute", &free_address()));

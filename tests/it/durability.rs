@@ -73,11 +73,9 @@ async fn nothing_acknowledged_is_lost_by_kills() {
 
 /// The same with its rows in a bucket, of whose requests one in twenty fails.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "nightly"]
 async fn nothing_acknowledged_is_lost_by_kills_and_a_failing_bucket() {
-    if !nightly() {
-        return;
-    }
-    let Some(bucket) = Bucket::start(20).await else { return };
+    let bucket = Bucket::start(20).await;
     survive(50, &["--store-url", &bucket.url("kills"), "--disk-cache", "300MiB"]).await;
     println!("{} requests were made to fail", bucket.failed());
     assert!(bucket.failed() > 20, "only {} requests failed", bucket.failed());

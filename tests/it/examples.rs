@@ -8,7 +8,7 @@ use std::process::Command;
 #[test]
 fn features_go_from_kafka_to_python() {
     let packages = ["asyncpg==0.32.0", "confluent-kafka==2.16.2", "pandas==3.1.2", "psycopg[binary]==3.3.10", "sqlalchemy==2.1.10"];
-    let (Some(program), Some(python)) = (program(), python("feature-store", &packages)) else { return };
+    let (program, python) = (program(), python("feature-store", &packages));
     let broker = Broker::start(&program);
     let dir = tempfile::tempdir().expect("a directory");
     let server = Server::start(dir.path());

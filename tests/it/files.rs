@@ -20,8 +20,9 @@ const CSV: &[(&str, &[&str], &[&str])] = &[
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs ../shared"]
 async fn csv_files_of_all_kinds() {
-    let Some(folder) = shared("cases/files") else { return };
+    let folder = shared("cases/files");
     let dir = tempfile::tempdir().expect("a directory");
     let server = Server::start(dir.path());
     let client = server.connect().await;
@@ -42,8 +43,9 @@ async fn csv_files_of_all_kinds() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs ../shared"]
 async fn ndjson_files_of_all_kinds() {
-    let Some(folder) = shared("cases/files") else { return };
+    let folder = shared("cases/files");
     let dir = tempfile::tempdir().expect("a directory");
     let server = Server::start(dir.path());
     let client = server.connect().await;

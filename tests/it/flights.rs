@@ -84,8 +84,9 @@ async fn views(client: &Client, data: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs ../shared"]
 async fn january_from_ndjson() {
-    let Some(data) = shared("data/flights") else { return };
+    let data = shared("data/flights");
     let dir = tempfile::tempdir().expect("a directory");
     let server = Server::start(dir.path());
     let client = server.connect().await;
@@ -100,6 +101,7 @@ async fn january_from_ndjson() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs ../shared"]
 async fn a_year_from_parquet_through_tables() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = Server::start(dir.path());
@@ -109,7 +111,7 @@ async fn a_year_from_parquet_through_tables() {
 
 /// Loads a year and checks all views, on any server.
 pub async fn a_year(client: &Client) {
-    let Some(data) = shared("data/flights") else { return };
+    let data = shared("data/flights");
     let parquet = "FORMAT PLAIN ENCODE PARQUET";
     // Sources and tables with a connector feed the same views.
     source(client, "TABLE", "flights", FLIGHTS, &data.join("parquet/flights-*.parquet"), parquet).await;
@@ -122,8 +124,9 @@ pub async fn a_year(client: &Client) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs ../shared"]
 async fn a_quarter_from_csv_file_by_file_with_kills_in_between() {
-    let Some(data) = shared("data/flights") else { return };
+    let data = shared("data/flights");
     let inbox = tempfile::tempdir().expect("a directory");
     let dir = tempfile::tempdir().expect("a directory");
     let mut server = Server::start(dir.path());

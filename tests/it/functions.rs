@@ -329,11 +329,9 @@ fn is_near(ours: &str, theirs: &str) -> bool {
 }
 
 #[tokio::test]
+#[ignore = "nightly"]
 async fn functions_are_those_of_postgres() {
-    let Some(postgres) = Postgres::find().await else {
-        println!("no PostgreSQL: nothing to compare with");
-        return;
-    };
+    let postgres = Postgres::find().await.expect("EDDYLINE_POSTGRES or EDDYLINE_NIGHTLY is set");
     let (theirs, connection) = tokio_postgres::connect(&postgres.parameters, NoTls).await.expect("connects");
     tokio::spawn(connection);
     let dir = tempfile::tempdir().unwrap();

@@ -169,14 +169,10 @@ pub async fn until(client: &Client, sql: &str, fits: impl Fn(&[Vec<String>]) -> 
     }
 }
 
-/// The folder of inputs beside the checkout. `None` where there is none (then the test says that it was skipped; in CI that fails).
-pub fn shared(path: &str) -> Option<PathBuf> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let found = root.ancestors().skip(1).map(|a| a.join("shared").join(path)).find(|p| p.exists());
-    if found.is_none() {
-        assert!(std::env::var("CI").as_deref() != Ok("true"), "skipped in CI: shared/{path} is not there");
-        println!("skipped: shared/{path} is not there");
-    }
+/// An input in the folder beside the checkout. Its test is marked `#[ignore = "needs ../shared"]`, and `cargo xtask test` runs it if the folder exists.
+pub fn shared(path: &str) -> PathBuf {
+    let found = Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name("shared").join(path);
+    assert!(found.exists(), "../shared/{path} is missing");
     found
 }
 

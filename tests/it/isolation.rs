@@ -56,7 +56,7 @@ async fn create_healthy_jobs(client: &Client) {
 
 #[tokio::test]
 async fn broken_jobs_do_not_make_others_late() {
-    let Some(program) = broker::program() else { return };
+    let program = broker::program();
     let broker = Broker::start(&program);
     broker.create_topic("events").await;
     let silent = silent_listener();

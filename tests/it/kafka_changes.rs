@@ -84,7 +84,7 @@ fn history(random: &mut SmallRng, table: &mut BTreeMap<i64, Row>, avro: bool, co
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn changes_make_the_table_that_they_come_from() {
-    let Some(program) = program() else { return };
+    let program = program();
     let broker = Broker::start(&program);
     let envelope = format!(
         r#"{{"type":"record","name":"Envelope","namespace":"t","fields":[{{"name":"before","type":["null",{ROW}]}},{{"name":"after","type":["null","Value"]}},{{"name":"op","type":"string"}}]}}"#

@@ -36,7 +36,7 @@ fn expected(count: u64) -> BTreeMap<u64, (u64, u64, u64)> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_topic_of_sums_is_right_whatever_is_restarted() {
-    let Some(program) = program() else { return };
+    let program = program();
     let given = std::env::var("EDDYLINE_KAFKA_MESSAGES").ok().map(|n| n.parse().expect("a number"));
     let count: u64 = given.unwrap_or(if nightly() { 10_000_000 } else { 100_000 });
     let mut broker = Broker::start(&program);

@@ -42,7 +42,7 @@ fn cpu(pid: u32) -> f64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a benchmark"]
 async fn rates_from_kafka() {
-    let Some(program) = program() else { return };
+    let program = program();
     let broker = Broker::start(&program);
     broker.create_topic_of("bid", 4).await;
     broker.create_topic_of("auction", 4).await;
@@ -90,7 +90,7 @@ async fn rates_from_kafka() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a benchmark"]
 async fn age_of_rows_from_kafka() {
-    let Some(program) = program() else { return };
+    let program = program();
     let rate: u64 = std::env::var("EDDYLINE_RATE").map_or(20_000, |n| n.parse().expect("a number"));
     let broker = std::sync::Arc::new(Broker::start(&program));
     broker.create_topic_of("bid", 4).await;

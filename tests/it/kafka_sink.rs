@@ -33,7 +33,7 @@ fn table(told: &[Told]) -> BTreeMap<String, Value> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn consumers_get_every_change_once() {
-    let Some(program) = program() else { return };
+    let program = program();
     let broker = Broker::start(&program);
     broker.create_topic("ready").await;
     let dir = tempfile::tempdir().expect("a directory");

@@ -17,7 +17,7 @@ fn order(id: u64) -> Option<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_message_counts_once() {
-    let Some(program) = program() else { return };
+    let program = program();
     let broker = Broker::start(&program);
     broker.create_topic("orders").await;
     broker.produce("orders", (0..20_000).map(order));
@@ -100,7 +100,7 @@ fn produce_with_headers(broker: &Broker, topic: &str, count: i32) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sources_are_held_repaired_and_stopped() {
-    let Some(program) = program() else { return };
+    let program = program();
     let broker = Broker::start(&program);
     broker.create_topic("readings").await;
     produce_with_headers(&broker, "readings", 20);

@@ -64,9 +64,9 @@ fn expressions(columns: &str) -> String {
     columns.split_whitespace().map(one).collect::<Vec<_>>().join(", ")
 }
 
-fn oracle() -> Option<Value> {
-    let oracle = shared("bench/nexmark/nexmark-100000.json")?;
-    Some(serde_json::from_str(&std::fs::read_to_string(oracle).expect("readable")).expect("JSON"))
+fn oracle() -> Value {
+    let oracle = shared("bench/nexmark/nexmark-100000.json");
+    serde_json::from_str(&std::fs::read_to_string(oracle).expect("readable")).expect("JSON")
 }
 
 /// `kind`: SOURCE or TABLE.
@@ -95,6 +95,7 @@ async fn agrees(client: &Client, name: &str, oracle: &Value) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs ../shared"]
 async fn views_have_the_oracles_checksums() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = Server::start(dir.path());
@@ -104,7 +105,7 @@ async fn views_have_the_oracles_checksums() {
 
 /// Checks all queries, one after the other, on any server.
 pub async fn all_queries(client: &Client) {
-    let Some(oracle) = oracle() else { return };
+    let oracle = oracle();
     create_inputs(client, "SOURCE").await;
     // One counting view per table tells when all events have arrived.
     for (table, count, _) in TABLES {
@@ -119,8 +120,9 @@ pub async fn all_queries(client: &Client) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs ../shared"]
 async fn all_views_at_once_survive_a_crash() {
-    let Some(oracle) = oracle() else { return };
+    let oracle = oracle();
     // Views that are there before the rows, and views that read them from tables.
     let all = [("4", true), ("1", false), ("1", true), ("4", false)];
     for (parallelism, views_first) in &all[..if crate::harness::nightly() { 4 } else { 1 }] {

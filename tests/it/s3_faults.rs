@@ -1,6 +1,6 @@
 //! Lost replies and a slow link, against a mock of S3.
 
-use crate::harness::{Server, nightly, rows, run, value};
+use crate::harness::{Server, rows, run, value};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -127,10 +127,8 @@ async fn a_lost_reply_to_complete_multipart_upload_does_not_roll_back() {
 }
 
 #[tokio::test]
+#[ignore = "nightly"]
 async fn a_large_upload_finishes_over_five_megabits() {
-    if !nightly() {
-        return;
-    }
     let (mock, dir) = (Arc::new(MockS3::default()), tempfile::tempdir().expect("a directory"));
     let server = mock.server(dir.path());
     let client = server.connect().await;

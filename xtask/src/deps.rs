@@ -2,6 +2,7 @@
 
 use anyhow::{Context, Result, bail};
 use serde::Deserialize;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 use std::process::Command;
@@ -50,13 +51,37 @@ struct Dependency {
 /// Declared for a feature alone: the types' serialisation.
 const FEATURE_ONLY: [(&str, &str); 2] = [("eddyline-types", "arrow-schema"), ("eddyline-protocol", "arrow-schema")];
 
+fn metadata(root: &Path) -> Result<Metadata> {
+    let json = crate::output(Command::new(crate::program()).args(["metadata", "--format-version", "1", "--locked"]).current_dir(root))?;
+    serde_json::from_str(&json).context("cannot read cargo's metadata")
+}
+
+/// The licence and notice files of all dependencies, which a binary package must carry. Equal texts appear once.
+pub fn notices(root: &Path) -> Result<String> {
+    let mut users: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    let mut all = String::new();
+    for package in metadata(root)?.packages.iter().filter(|package| package.source.is_some()) {
+        all += &format!("{}: {}\n", package.name, package.license.as_deref().unwrap_or("see below"));
+        let folder = Path::new(&package.manifest_path).parent().context("a manifest lies in a folder")?;
+        // Bundled C libraries keep theirs one level down.
+        let inner = fs::read_dir(folder)?.flatten().filter_map(|entry| fs::read_dir(entry.path()).ok()).flatten();
+        for entry in fs::read_dir(folder)?.chain(inner) {
+            let entry = entry?;
+            let name = entry.file_name().to_string_lossy().to_uppercase();
+            if entry.path().is_file() && ["LICEN", "COPYING", "COPYRIGHT", "NOTICE"].iter().any(|start| name.starts_with(start)) {
+                users.entry(String::from_utf8_lossy(&fs::read(entry.path())?).into_owned()).or_default().insert(package.name.clone());
+            }
+        }
+    }
+    for (text, packages) in users {
+        all += &format!("\n==== {} ====\n\n{text}", Vec::from_iter(packages).join(", "));
+    }
+    Ok(all)
+}
+
 /// Runs both rules.
 pub fn check(root: &Path) -> Result<()> {
-    let output = Command::new(crate::program()).args(["metadata", "--format-version", "1", "--locked"]).current_dir(root).output()?;
-    if !output.status.success() {
-        bail!("cargo metadata failed: {}", String::from_utf8_lossy(&output.stderr));
-    }
-    let metadata: Metadata = serde_json::from_slice(&output.stdout).context("cannot read cargo's metadata")?;
+    let metadata = metadata(root)?;
     let mut found = Vec::new();
     for package in &metadata.packages {
         if package.source.is_none() && package.name != "one-feature-set" {

@@ -32,7 +32,7 @@ fn code(status: ExitStatus) -> i32 {
     status.code().unwrap_or(1)
 }
 
-fn value<'a>(arguments: &'a [String], flag: &str) -> Option<&'a str> {
+pub(crate) fn value<'a>(arguments: &'a [String], flag: &str) -> Option<&'a str> {
     let at = arguments.iter().position(|a| a == flag)?;
     Some(arguments.get(at + 1)?.as_str())
 }

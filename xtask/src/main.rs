@@ -2,10 +2,13 @@
 //!
 //! `check` changes nothing; `fix` and `bless` are the only writers; `test` is the README's test command: the gate and everything quick.
 
+mod bench;
 mod cluster;
 mod deps;
+mod dist;
 mod fuzz;
 mod lint;
+mod suite;
 mod tidy;
 
 use anyhow::{Context, Result, bail};
@@ -14,14 +17,17 @@ use std::path::PathBuf;
 use std::process::Command;
 
 const HELP: &str = "usage: cargo xtask <command>
-  check            format, lints, layer law and house rules, docs, dependencies; changes nothing
-  fix              formats and applies the lints' suggestions
-  bless            rewrites expected outputs of golden tests
-  test             check, then all quick tests
-  test --nightly   the same with all seeds, corpora and outside servers
-  fuzz SECONDS [DOOR ..]  feeds a server made-up input; for each door so long
-  dev [ARGS]       builds and runs a server on a throw-away directory
-  dev N [ARGS]     the same with a cluster: N meta and N compute nodes, a compactor, two front ends";
+  check                     check formatting, lints, crate layers, docs and dependencies
+  tidy                      check crate layers, links and dependencies without compiling
+  fix                       format and apply lint suggestions
+  bless                     rewrite the expected output of golden tests
+  test                      check, then run the quick tests
+  test --nightly            also run all seeds, corpora and tests with external servers
+  dist                      build a tarball, a .deb and a wheel in target/packages
+  bench                     run the benchmarks and print their tables
+  fuzz SECONDS [TARGET ..]  run each fuzz target for this long
+  dev [ARGS]                run a server on a temporary directory
+  dev N [ARGS]              run a cluster: N meta and N compute nodes, a compactor, two frontends";
 
 fn main() {
     let args: Vec<String> = std::env::args().skip(1).collect();
@@ -31,14 +37,20 @@ fn main() {
             1
         }));
     }
+    if let (Some(_), Some((compiler, arguments))) = (std::env::var_os(suite::VARIABLE), args.split_first()) {
+        eprintln!("xtask: cannot start {compiler}: {}", suite::compile(compiler, arguments));
+        std::process::exit(1);
+    }
     let words: Vec<&str> = args.iter().map(String::as_str).collect();
     let done = match words.as_slice() {
         ["check"] => check(),
         ["fix"] => fix(),
         ["tidy"] => tidy::check(&root()).and_then(|()| deps::check(&root())),
-        ["bless"] => test(&[("BLESS", "1")]),
-        ["test"] => check().and_then(|()| test(&[])),
-        ["test", "--nightly"] => check().and_then(|()| test(&[("EDDYLINE_NIGHTLY", "1")])),
+        ["bless"] => suite::run(&[("BLESS", "1")]),
+        ["test"] => test(&[]),
+        ["test", "--nightly"] => test(&[("EDDYLINE_NIGHTLY", "1")]),
+        ["dist"] => dist(),
+        ["bench"] => server().and_then(|binary| bench::run(&binary)),
         ["fuzz", seconds, doors @ ..] if seconds.parse::<u32>().is_ok() => fuzz(seconds.parse().unwrap_or(60), doors),
         ["dev", count, rest @ ..] if count.parse::<u16>().is_ok() => dev_cluster(count.parse().unwrap_or(1), rest),
         ["dev", rest @ ..] => dev(rest),
@@ -96,14 +108,32 @@ fn fix() -> Result<()> {
     cargo(&["fmt", "--all"], &[])
 }
 
-/// All tests. nextest where it is installed (one process per test), else the built-in runner.
 fn test(variables: &[(&str, &str)]) -> Result<()> {
-    let nextest = Command::new(program()).args(["nextest", "--version"]).output().is_ok_and(|o| o.status.success());
-    if nextest {
-        cargo(&["nextest", "run", "--release", "--workspace", "--no-fail-fast"], variables)
-    } else {
-        cargo(&["test", "--release", "--workspace", "--no-fail-fast"], variables)
+    suite::prerequisites()?;
+    check()?;
+    suite::run(variables)
+}
+
+/// The standard output of a command that must succeed.
+fn output(command: &mut Command) -> Result<String> {
+    let name = command.get_program().display().to_string();
+    let output = command.output().with_context(|| format!("cannot start {name}"))?;
+    if !output.status.success() {
+        bail!("{name} failed: {}", String::from_utf8_lossy(&output.stderr));
     }
+    Ok(String::from_utf8(output.stdout)?)
+}
+
+/// Builds the server and returns its path.
+fn server() -> Result<PathBuf> {
+    cargo(&["build", "--release", "--bin", "eddyline"], &[])?;
+    built("eddyline")
+}
+
+fn dist() -> Result<()> {
+    let binary = server()?;
+    let target = binary.ancestors().nth(2).context("the binary lies in the target directory")?;
+    dist::run(&root(), &binary, &target.join("packages"))
 }
 
 fn dev(args: &[&str]) -> Result<()> {
@@ -129,6 +159,5 @@ fn built(name: &str) -> Result<PathBuf> {
 }
 
 fn dev_cluster(count: u16, flags: &[&str]) -> Result<()> {
-    cargo(&["build", "--release", "--bin", "eddyline"], &[])?;
-    cluster::run(&built("eddyline")?, count, flags)
+    cluster::run(&server()?, count, flags)
 }

@@ -1,5 +1,5 @@
 //! House rules that a compiler does not know: the layer law, homes of heavy dependencies, module docs, `unsafe`, file sizes, dead links,
-//! and the two journeys of the README.
+//! and the two code walks of docs/ARCHITECTURE.md.
 
 use anyhow::{Context, Result, bail};
 use std::collections::BTreeMap;
@@ -63,7 +63,7 @@ pub fn check(root: &Path) -> Result<()> {
         metrics_have_help(&file, &described, &mut found)?;
     }
     let mut documents = files(root, &["docs"], "md")?;
-    documents.push(root.join("README.md"));
+    documents.extend(["README.md", "CHANGELOG.md", "CONTRIBUTING.md"].map(|name| root.join(name)));
     for document in documents {
         links(root, &document, &mut found)?;
     }
@@ -165,9 +165,9 @@ fn links(root: &Path, document: &Path, found: &mut Vec<String>) -> Result<()> {
     Ok(())
 }
 
-/// Every `src/...rs::function` that the README's journeys name must exist.
+/// Every `src/...rs::function` that the code walks name must exist.
 fn journeys(root: &Path, found: &mut Vec<String>) -> Result<()> {
-    let text = fs::read_to_string(root.join("README.md"))?;
+    let text = fs::read_to_string(root.join("docs/ARCHITECTURE.md"))?;
     let mut stops = 0;
     for quoted in text.split('`').skip(1).step_by(2) {
         let Some((file, function)) = quoted.split_once(".rs::") else { continue };
@@ -180,16 +180,16 @@ fn journeys(root: &Path, found: &mut Vec<String>) -> Result<()> {
                 .any(|wanted| source.contains(wanted.as_str()))
         });
         if !exists {
-            found.push(format!("README.md: the journey names {quoted}, which is not there"));
+            found.push(format!("docs/ARCHITECTURE.md: the journey names {quoted}, which is not there"));
         }
     }
     if stops < 8 {
-        found.push(format!("README.md: the two journeys name only {stops} places"));
+        found.push(format!("docs/ARCHITECTURE.md: the two journeys name only {stops} places"));
     }
     Ok(())
 }
 
-fn files(root: &Path, folders: &[&str], extension: &str) -> Result<Vec<PathBuf>> {
+pub(crate) fn files(root: &Path, folders: &[&str], extension: &str) -> Result<Vec<PathBuf>> {
     let mut all = Vec::new();
     let mut pending: Vec<PathBuf> = folders.iter().map(|f| root.join(f)).filter(|f| f.is_dir()).collect();
     while let Some(folder) = pending.pop() {
