@@ -107,7 +107,8 @@ impl Coordinator {
             let (mut ready, mut ready_jobs, mut generations) = (Vec::new(), Vec::new(), Vec::new());
             // All tables of the domain move to this epoch, those without changes too.
             for job in checkpoint.jobs.iter() {
-                let Some(state) = self.jobs.get(job) else { continue };
+                let Some(state) = self.jobs.get_mut(job) else { continue };
+                state.proposed = Some((state.generation, checkpoint.epoch));
                 generations.push((*job, state.generation));
                 delta.committed.extend(state.tables.iter().map(|t| (*t, checkpoint.epoch)));
                 if let (Some(op), Some(at)) = (state.creating, state.backfilled)
@@ -186,6 +187,10 @@ impl Coordinator {
         let Some(domain) = self.domains.get_mut(&id) else { return };
         let Some(checkpoint) = domain.checkpoints.pop_front_if(|c| c.proposed && c.epoch == epoch) else { return };
         if let Outcome::Refused(refusal) = outcome {
+            for job in checkpoint.jobs.iter() {
+                self.jobs.get_mut(job).and_then(|state| state.proposed.take_if(|(_, newest)| *newest <= epoch));
+                self.settle_waiters(*job);
+            }
             self.part_done(&checkpoint.tickets, Some(&refusal.to_error()));
             return self.fail_domain(id, None, refusal.to_error());
         }

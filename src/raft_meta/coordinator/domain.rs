@@ -239,6 +239,8 @@ pub(super) struct JobState {
     pub generation: u64,
     /// The last committed epoch of each generation, as in [`crate::state::MetaState::generations`].
     pub ends: Vec<(u64, Epoch)>,
+    /// Generation and epoch of its newest commit in flight. That commit still lands if the job is detached meanwhile.
+    pub proposed: Option<(u64, Epoch)>,
 }
 
 /// What became of an epoch that a job was given.
@@ -246,6 +248,8 @@ pub(super) struct JobState {
 pub(super) enum Fate {
     /// It is on its way.
     Open,
+    /// Its commit is in flight.
+    Proposed,
     /// It is committed.
     Durable,
     /// It was rolled back.
@@ -269,15 +273,17 @@ impl JobState {
             rolled_back_by: None,
             generation,
             ends: Vec::new(),
+            proposed: None,
         }
     }
 
-    /// A checkpoint of its present generation is committed.
+    /// A checkpoint is committed, in the generation that proposed it.
     pub fn commit(&mut self, epoch: Epoch) {
         self.committed = epoch;
         self.frontier.committed = epoch;
         self.frontier.collected = self.frontier.collected.max(epoch);
-        note_end(&mut self.ends, self.generation, epoch);
+        note_end(&mut self.ends, self.proposed.map_or(self.generation, |(generation, _)| generation), epoch);
+        self.proposed.take_if(|(_, newest)| *newest <= epoch);
     }
 
     /// What became of an epoch. An epoch of an earlier generation counts only if that generation committed it itself: a later one may have passed it without its rows.
@@ -285,6 +291,7 @@ impl JobState {
         let end = self.ends.iter().find(|(of, _)| *of == generation).map(|(_, end)| *end);
         match end {
             Some(end) if epoch <= end => Fate::Durable,
+            _ if self.proposed.is_some_and(|(of, newest)| of == generation && epoch <= newest) => Fate::Proposed,
             _ if generation == self.generation => Fate::Open,
             None if self.ends.len() == KEPT_GENERATIONS && self.ends.first().is_some_and(|(oldest, _)| generation < *oldest) => {
                 Fate::Forgotten

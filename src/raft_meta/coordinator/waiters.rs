@@ -93,6 +93,7 @@ fn dropped() -> Error {
 /// What is to be said of an epoch of a job now; `None`: wait.
 fn answer(state: &JobState, generation: u64, epoch: Epoch) -> Option<Result<Reply>> {
     match state.fate(generation, epoch) {
+        Fate::Proposed => None,
         Fate::Durable => Some(Ok(Reply::Done)),
         Fate::Lost => Some(Err(rolled_back(state.rolled_back_by.as_ref()))),
         Fate::Forgotten => {
