@@ -205,13 +205,12 @@ impl Driver {
 
     fn step(&mut self, event: Event) {
         let effects = self.coordinator.step(event, now());
-        // Answers last: whoever gets one must find the frontiers that belong to it.
+        // Answers last: whoever gets one must find the frontiers and the readiness that belong to it.
         let (answers, rest): (Vec<Effect>, Vec<Effect>) = effects.into_iter().partition(|e| matches!(e, Effect::Reply { .. }));
-        for effect in rest.into_iter().chain(answers) {
-            self.perform(effect);
-        }
+        rest.into_iter().for_each(|effect| self.perform(effect));
         let ready = self.coordinator.is_ready();
         self.ready.send_if_modified(|old| std::mem::replace(old, ready) != ready);
+        answers.into_iter().for_each(|effect| self.perform(effect));
         if let Some(error) = self.coordinator.halted().filter(|_| self.halted.borrow().is_none()) {
             self.halted.send_replace(Some(error.clone()));
         }
