@@ -41,7 +41,7 @@ impl Bucket {
         let port = TcpListener::bind("127.0.0.1:0").await.expect("a free port").local_addr().expect("an address").port();
         let mut command = Command::new(program);
         command.arg("mini").arg(format!("-dir={}", data.path().display())).arg(format!("-s3.port={port}"));
-        command.args(["-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false", "-admin.ui=false"]);
+        command.args(["-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false", "-admin.ui=false", "-s3.iam=false"]);
         let child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("the server starts");
         let deadline = Instant::now() + PATIENCE;
         while !create_bucket(port).await {
