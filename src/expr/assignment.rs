@@ -38,6 +38,8 @@ pub fn is_assignable(from: &DataType, to: &DataType, literal: bool) -> bool {
         || (is_text(to) && !matches!(from, DataType::Binary))
         || (literal && is_text(from))
         || (list(from) && list(to))
+        || matches!((from, to), (DataType::Timestamp(..) | DataType::Interval(_), DataType::Time64(_)))
+        || matches!((from, to), (DataType::Time64(_), DataType::Interval(_)) | (DataType::Struct(_), DataType::Struct(_)))
         || matches!((from, to), (DataType::Time64(_), DataType::Time64(_)) | (DataType::Interval(_), DataType::Interval(_)))
 }
 
@@ -77,6 +79,20 @@ pub fn assign(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
         }
     }
     match (from, to) {
+        (DataType::List(_), DataType::List(element)) => {
+            // A slice shares its elements with other rows, whose values must not fail the cast.
+            let own = arrow::compute::take(array, &arrow::array::UInt32Array::from_iter_values(0..array.len() as u32), None)?;
+            let (_, offsets, values, nulls) = own.as_list::<i32>().clone().into_parts();
+            Ok(Arc::new(arrow::array::ListArray::try_new(element.clone(), offsets, assign(&values, element.data_type())?, nulls)?))
+        }
+        (DataType::Struct(given), DataType::Struct(fields)) if given.len() == fields.len() => {
+            let columns = array.as_struct().columns().iter().zip(fields).map(|(column, field)| assign(column, field.data_type()));
+            Ok(Arc::new(arrow::array::StructArray::try_new(fields.clone(), columns.collect::<Result<_>>()?, array.nulls().cloned())?))
+        }
+        // Only the label changes. Arrow's cast fails on the infinities.
+        (DataType::Timestamp(TimeUnit::Microsecond, _), DataType::Timestamp(TimeUnit::Microsecond, zone)) => {
+            Ok(Arc::new(array.as_primitive::<TimestampMicrosecondType>().clone().with_timezone_opt(zone.clone())))
+        }
         // Doubles give the digits that they are shown with, not those of their binary fraction.
         (DataType::Float32 | DataType::Float64, DataType::Decimal128(..) | DataType::Decimal256(..)) => digits_of_floats(array, to),
         (DataType::Decimal256(..), DataType::Float64) if *from == NUMERIC => {

@@ -1,7 +1,6 @@
 //! What the SQL front end and the serving engine share: a bound batch query.
 
 use arrow::datatypes::SchemaRef;
-use datafusion::common::{Constraint, Constraints};
 use datafusion::logical_expr::{Expr, LogicalPlan, TableSource};
 use eddyline_types::ObjectId;
 
@@ -12,17 +11,14 @@ pub struct RelationSource {
     pub relation: ObjectId,
     /// All its columns, hidden ones included.
     pub schema: SchemaRef,
-    /// The declared primary key: it decides the other columns, which GROUP BY relies on.
-    pub constraints: Constraints,
     /// The moment at which it is read: an epoch or Unix seconds as an integer, or a time; `None`: the present.
     pub as_of: Option<Expr>,
 }
 
 impl RelationSource {
-    /// A relation with the positions of its declared primary key, if it has one.
-    pub fn new(relation: ObjectId, schema: SchemaRef, key: &[usize]) -> Self {
-        let key = (!key.is_empty()).then(|| Constraint::PrimaryKey(key.to_vec()));
-        RelationSource { relation, schema, constraints: Constraints::new_unverified(key.into_iter().collect()), as_of: None }
+    /// A relation as it is now. Its key is not declared: DataFusion derives wrong dependencies from it under outer joins and grouping sets.
+    pub fn new(relation: ObjectId, schema: SchemaRef) -> Self {
+        RelationSource { relation, schema, as_of: None }
     }
 }
 
@@ -30,9 +26,20 @@ impl TableSource for RelationSource {
     fn schema(&self) -> SchemaRef {
         self.schema.clone()
     }
+}
 
-    fn constraints(&self) -> Option<&Constraints> {
-        Some(&self.constraints)
+/// The result of an earlier step of the same statement.
+#[derive(Clone, Debug)]
+pub struct StepSource {
+    /// Which step.
+    pub step: usize,
+    /// Its columns.
+    pub schema: SchemaRef,
+}
+
+impl TableSource for StepSource {
+    fn schema(&self) -> SchemaRef {
+        self.schema.clone()
     }
 }
 

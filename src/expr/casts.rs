@@ -50,7 +50,14 @@ fn is_castable(from: &DataType, to: &DataType) -> bool {
     if let (DataType::List(from), DataType::List(to)) = (from, to) {
         return is_castable(from.data_type(), to.data_type());
     }
-    let (Some(a), Some(b)) = (Type::of(from), Type::of(to)) else { return true };
+    if let (DataType::Struct(from), DataType::Struct(to)) = (from, to) {
+        return from.len() == to.len() && from.iter().zip(to).all(|(from, to)| is_castable(from.data_type(), to.data_type()));
+    }
+    let (a, b) = match (Type::of(from), Type::of(to)) {
+        (Some(a), Some(b)) => (a, b),
+        (Some(scalar), None) | (None, Some(scalar)) => return scalar == Type::Text || !(from.is_nested() || to.is_nested()),
+        (None, None) => return true,
+    };
     let is_number = |t: Type| matches!(t, Type::Int2 | Type::Int4 | Type::Int8 | Type::Float4 | Type::Float8 | Type::Numeric);
     match (a, b) {
         _ if a == b || a == Type::Text || b == Type::Text => true,

@@ -6,15 +6,20 @@
 
 use crate::encode::{decode, positional_schema};
 use crate::errors::{from_datafusion, is_data_error};
+use crate::walk::Walk;
 use crate::windows::narrowed;
 use arrow::array::{Array, ArrayRef, RecordBatch, new_null_array};
 use arrow::datatypes::{DataType, Schema};
+use datafusion::common::tree_node::Transformed;
+use datafusion::logical_expr::Case;
 use datafusion::logical_expr::execution_props::ExecutionProps;
 use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
 use datafusion::logical_expr::{ColumnarValue, Expr};
 use datafusion::physical_expr::{PhysicalExpr, create_physical_expr};
 use datafusion::scalar::ScalarValue;
+use eddyline_env::clock;
 use eddyline_types::{Error, Result};
+use std::cell::LazyCell;
 use std::sync::Arc;
 
 /// A row whose expression failed: it evaluates to NULL and is recorded.
@@ -45,6 +50,23 @@ enum Kind {
     Physical(Arc<dyn PhysicalExpr>),
 }
 
+/// Replaces the functions that DataFusion leaves to its optimizer: `coalesce`, and `now`, which becomes the current time.
+pub fn executable(expr: Expr) -> datafusion::common::Result<Expr> {
+    let now = LazyCell::new(|| ScalarValue::TimestampMicrosecond(Some(clock::unix_micros() as i64), Some("UTC".into())));
+    let replaced = expr.map_up(|expr| {
+        Ok(match expr {
+            Expr::ScalarFunction(call) if call.func.name() == "now" => Transformed::yes(Expr::Literal(now.clone(), None)),
+            Expr::ScalarFunction(mut call) if call.func.name() == "coalesce" && call.args.len() > 1 => {
+                let last = call.args.pop().map(Box::new);
+                let branches = call.args.into_iter().map(|value| (Box::new(value.clone().is_not_null()), Box::new(value)));
+                Transformed::yes(Expr::Case(Case::new(None, branches.collect(), last)))
+            }
+            other => Transformed::no(other),
+        })
+    });
+    Ok(replaced?.data)
+}
+
 impl CompiledExpr {
     /// Compiles an encoded expression (`protocol::plan::Expr::bytes`) for input columns `input` (columns are referred to by position).
     pub fn compile(expr: &[u8], input: &Schema) -> Result<Self> {
@@ -58,8 +80,13 @@ impl CompiledExpr {
             Expr::Column(c) => Kind::Column(schema.index_of_column(c).map_err(from_datafusion)?),
             Expr::Literal(value, _) => Kind::Constant(value.clone()),
             other => Kind::Physical(
-                create_physical_expr(other, &schema, &ExecutionProps::new(), &PhysicalPlanningContext::default())
-                    .map_err(from_datafusion)?,
+                create_physical_expr(
+                    &executable(other.clone()).map_err(from_datafusion)?,
+                    &schema,
+                    &ExecutionProps::new(),
+                    &PhysicalPlanningContext::default(),
+                )
+                .map_err(from_datafusion)?,
             ),
         };
         let data_type = match &kind {

@@ -4,12 +4,12 @@ use crate::assignment::assign;
 use crate::pg_types::{self, TIMESTAMP, timestamptz};
 use arrow::array::{Array, ArrayRef, AsArray, Decimal128Array, Float64Array, IntervalMonthDayNanoArray, TimestampMicrosecondArray};
 use arrow::datatypes::{DataType, Field, FieldRef, IntervalMonthDayNano, IntervalMonthDayNanoType, TimestampMicrosecondType};
-use chrono::{DateTime, LocalResult, NaiveDateTime, Offset, TimeDelta, TimeZone};
 use datafusion::common::Result;
 use datafusion::error::DataFusionError;
 use datafusion::logical_expr::{ColumnarValue, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility};
 use datafusion::scalar::ScalarValue;
 use eddyline_types::time_parse::days_from_civil;
+use eddyline_types::time_zone::Zone;
 use eddyline_types::value_text::civil_from_days;
 use eddyline_types::{Error, SqlState};
 use std::sync::Arc;
@@ -93,9 +93,9 @@ impl Function {
 /// Digits after the point of what `extract` gives.
 fn extracted_scale(field: &str, of: &DataType) -> i8 {
     match field {
-        "second" | "seconds" => 6,
-        "epoch" if *of != DataType::Date32 => 6,
-        "millisecond" | "milliseconds" => 3,
+        "second" | "seconds" | "sec" => 6,
+        "epoch" | "julian" if *of != DataType::Date32 => 6,
+        "millisecond" | "milliseconds" | "ms" => 3,
         _ => 0,
     }
 }
@@ -162,7 +162,10 @@ impl Function {
         let values = values.as_primitive::<TimestampMicrosecondType>();
         let each = |row: usize| name(row).filter(|_| values.is_valid(row)).map(|n| (n, values.value(row)));
         match self.kind {
-            Kind::Part | Kind::Extract => self.numbers(rows, to, |row| each(row).map(|(n, v)| part(n, v)).transpose()),
+            Kind::Part | Kind::Extract => {
+                let zone = if let DataType::Timestamp(_, Some(name)) = of { Zone::named(name)? } else { Zone::UTC };
+                self.numbers(rows, to, |row| each(row).map_or(Ok(None), |(field, instant)| part_in(zone, field, instant)))
+            }
             Kind::Trunc => {
                 let cut = (0..rows).map(|row| each(row).map(|(n, v)| trunc(n, v)).transpose());
                 Ok(Arc::new(cut.collect::<Result<TimestampMicrosecondArray, Error>>()?.with_data_type(to.clone())))
@@ -180,10 +183,14 @@ impl Function {
         let all = (0..rows).map(millionths).collect::<Result<Vec<_>, _>>()?;
         Ok(match to {
             DataType::Decimal128(_, scale) => {
+                if all.iter().any(|value| matches!(*value, Some(i128::MIN | i128::MAX))) {
+                    let error = Error::user(SqlState::NUMERIC_OUT_OF_RANGE, "infinite values of type numeric are not supported");
+                    return Err(error.with_hint("Use date_part(), which returns double precision."));
+                }
                 let unit = 10i128.pow(6 - *scale as u32);
                 Arc::new(Decimal128Array::from_iter(all.into_iter().map(|v| v.map(|v| v / unit))).with_data_type(to.clone()))
             }
-            _ => Arc::new(Float64Array::from_iter(all.into_iter().map(|v| v.map(|v| v as f64 / 1e6)))),
+            _ => Arc::new(Float64Array::from_iter(all.into_iter().map(|v| v.map(from_millionths)))),
         })
     }
 }
@@ -214,6 +221,26 @@ fn shown_year(year: i64) -> i64 {
     if year > 0 { year } else { year - 1 }
 }
 
+fn from_millionths(value: i128) -> f64 {
+    if matches!(value, i128::MIN | i128::MAX) { f64::INFINITY.copysign(value as f64) } else { value as f64 / 1e6 }
+}
+
+/// A field of an instant in a zone, in millionths. Of an infinity, monotonic fields are infinite and cyclic ones NULL.
+fn part_in(zone: Zone, field: &str, instant: i64) -> Result<Option<i128>, Error> {
+    if matches!(instant, i64::MIN | i64::MAX) {
+        let is_monotonic = matches!(field, "epoch" | "julian" | "year" | "years" | "isoyear" | "decade" | "century" | "millennium");
+        return Ok(is_monotonic.then_some(if instant < 0 { i128::MIN } else { i128::MAX }));
+    }
+    let offset = || i128::from(zone.offset_at(instant));
+    Ok(Some(match field {
+        "epoch" => instant.into(),
+        "timezone" => offset() * 1_000_000,
+        "timezone_hour" => offset() / 3600 * 1_000_000,
+        "timezone_minute" => offset() / 60 % 60 * 1_000_000,
+        _ => part(field, zone.to_local(instant))?,
+    }))
+}
+
 /// A part of a moment, in millionths.
 fn part(field: &str, micros: i64) -> Result<i128, Error> {
     let (days, time) = (micros.div_euclid(DAY), micros.rem_euclid(DAY));
@@ -239,7 +266,6 @@ fn part(field: &str, micros: i64) -> Result<i128, Error> {
         "week" => (days - iso_year(days).1) / 7 + 1,
         "isoyear" => shown_year(iso_year(days).0),
         "julian" => return Ok(i128::from(days + 2_440_588) * 1_000_000 + i128::from(time) * 1_000_000 / i128::from(DAY)),
-        "timezone" | "timezone_hour" | "timezone_minute" => 0,
         other => return Err(unknown_field(other)),
     };
     Ok(i128::from(whole) * 1_000_000)
@@ -271,7 +297,10 @@ fn interval_part(field: &str, value: IntervalMonthDayNano) -> Result<i128, Error
 }
 
 /// The beginning of the unit that a moment is in.
-fn trunc(field: &str, micros: i64) -> Result<i64, Error> {
+pub(crate) fn trunc(field: &str, micros: i64) -> Result<i64, Error> {
+    if matches!(micros, i64::MIN | i64::MAX) {
+        return Ok(micros);
+    }
     let days = micros.div_euclid(DAY);
     let (year, month, _) = civil_from_days(days);
     // Centuries begin with the year 1, decades with the year 0.
@@ -322,33 +351,9 @@ fn trunc_interval(field: &str, value: IntervalMonthDayNano) -> Result<IntervalMo
     }
 }
 
-/// A zone by its name, or as POSIX writes it: `+2` is two hours west of Greenwich.
-fn offset_micros(zone: &str, micros: i64, is_local: bool) -> Result<i64, Error> {
-    let unknown = || Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("time zone \"{zone}\" not recognized"));
-    if let Some(west) = zone.strip_prefix(['+', '-']) {
-        let (hours, minutes) = west.split_once(':').unwrap_or((west, "0"));
-        let (hours, minutes): (i64, i64) = (hours.parse().map_err(|_| unknown())?, minutes.parse().map_err(|_| unknown())?);
-        let west = (hours * 60 + minutes) * 60 * SECOND;
-        return Ok(if zone.starts_with('+') { -west } else { west });
-    }
-    let known = chrono_tz::TZ_VARIANTS.iter().find(|z| z.name().eq_ignore_ascii_case(zone)).ok_or_else(unknown)?;
-    let Some(time) = DateTime::from_timestamp_micros(micros).map(|t| t.naive_utc()) else { return Ok(0) };
-    let seconds = if is_local { local_offset(known, time) } else { known.offset_from_utc_datetime(&time).fix().local_minus_utc() };
-    Ok(i64::from(seconds) * SECOND)
-}
-
-/// An hour that occurs twice is the second one (standard time); one that is left out counts on from before.
-fn local_offset(zone: &chrono_tz::Tz, time: NaiveDateTime) -> i32 {
-    let offset = match zone.offset_from_local_datetime(&time) {
-        LocalResult::Single(offset) | LocalResult::Ambiguous(_, offset) => offset,
-        LocalResult::None => zone.offset_from_utc_datetime(&(time - TimeDelta::days(1))),
-    };
-    offset.fix().local_minus_utc()
-}
-
 pub(crate) fn change_zone(zone: &str, micros: i64, to_local: bool) -> Result<i64, Error> {
-    let offset = offset_micros(zone, micros, !to_local)?;
-    Ok(if to_local { micros + offset } else { micros - offset })
+    let zone = Zone::named(zone)?;
+    Ok(if to_local { zone.to_local(micros) } else { zone.to_instant(micros) })
 }
 
 #[cfg(test)]

@@ -42,6 +42,7 @@ static STATE: LazyLock<SessionState> = LazyLock::new(|| {
     for function in ordered_sets::all() {
         state.register_udaf(function).expect("the registry takes every function");
     }
+    state.register_udwf(crate::frames::function()).expect("the registry takes every function");
     state
 });
 
@@ -73,7 +74,7 @@ pub fn session_config() -> SessionConfig {
     SessionConfig::from(options)
 }
 
-/// Marks a cell of VALUES, so that the casts around it are known to be the planner's. With a second argument the type is not known yet.
+/// The identity function. It hides its argument from the optimizer, and marks the comparison of `(a, b) IN (subquery)`.
 pub const CELL: &str = "eddy_cell";
 
 fn cell() -> Arc<ScalarUDF> {

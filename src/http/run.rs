@@ -35,7 +35,7 @@ pub(crate) async fn statement_with(
 ) -> Result<Outcome, Failure> {
     let of = |e: Error| Failure::of(e, statement.text());
     let prepared = session.prepare(statement, &[]).await.map_err(of)?;
-    let arrays = bind(&prepared, parameters).map_err(of)?;
+    let arrays = bind(session, &prepared, parameters).map_err(of)?;
     let outcome = session.execute(&prepared, &arrays).await.map_err(of)?;
     if outcome.copy_in.is_some() {
         let error = Error::unsupported("COPY FROM STDIN needs a connection of the Postgres wire");
@@ -45,7 +45,7 @@ pub(crate) async fn statement_with(
 }
 
 /// Parameters in the types that the statement wants.
-fn bind(prepared: &Prepared, parameters: &[Option<String>]) -> Result<Vec<ArrayRef>, Error> {
+fn bind(session: &Session, prepared: &Prepared, parameters: &[Option<String>]) -> Result<Vec<ArrayRef>, Error> {
     let wanted = prepared.parameters.len();
     if wanted != parameters.len() {
         return Err(Error::user(
@@ -54,7 +54,7 @@ fn bind(prepared: &Prepared, parameters: &[Option<String>]) -> Result<Vec<ArrayR
         ));
     }
     let array = |(i, text): (usize, &Option<String>)| {
-        let data_type = &prepared.parameters[i];
+        let data_type = &session.client_type(&prepared.parameters[i]);
         let text = text.as_deref().map(|text| for_type(data_type, text));
         parse_column(data_type, &[text.as_deref()]).map_err(|e| e.context(format_args!("parameter ${}", i + 1)))
     };

@@ -73,6 +73,10 @@ pub trait Client: Send + 'static {
     fn statement_failed(&mut self);
     /// For ParameterStatus: what has changed.
     fn reported_variables(&mut self) -> Vec<(&'static str, String)>;
+    /// The type as which the client's text is parsed: it carries the session's time zone.
+    fn client_type(&self, data_type: &DataType) -> DataType {
+        data_type.clone()
+    }
     /// Splits a text into statements.
     fn parse(&self, sql: &str) -> Result<Vec<Self::Statement>>;
     /// The statements of one text begin.
@@ -173,6 +177,10 @@ impl Client for Session {
 
     fn reported_variables(&mut self) -> Vec<(&'static str, String)> {
         Session::reported_variables(self)
+    }
+
+    fn client_type(&self, data_type: &DataType) -> DataType {
+        Session::client_type(self, data_type)
     }
 
     fn parse(&self, sql: &str) -> Result<Vec<Statement>> {

@@ -439,7 +439,7 @@ impl<C: Client> Connection<'_, C> {
     /// Takes the rows of a COPY FROM STDIN and writes them as one change.
     async fn copy_in(&mut self, copy: &CopyIn) -> Result<Result<u64>, End> {
         let columns = match self.client.copy_columns(copy) {
-            Ok(columns) => columns,
+            Ok(columns) => columns.into_iter().map(|(name, data_type)| (name, self.client.client_type(&data_type))).collect::<Vec<_>>(),
             Err(e) => return Ok(Err(e)),
         };
         self.wire.replies.copy_response(b'G', columns.len(), copy.options.binary);

@@ -128,7 +128,8 @@ impl<C: Client> Connection<'_, C> {
     pub fn bind(&mut self, bind: Bind) -> Result<()> {
         let statement = self.extended.statement(&bind.statement)?.clone();
         let wanted = statement.prepared.as_ref().map_or(&[][..], |p| p.parameters());
-        let values = parameters::decode(&bind, &statement.oids, wanted)?;
+        let wanted: Vec<_> = wanted.iter().map(|data_type| self.client.client_type(data_type)).collect();
+        let values = parameters::decode(&bind, &statement.oids, &wanted)?;
         let columns = statement.prepared.as_ref().and_then(|p| p.result()).map_or(0, |s| s.fields().len());
         if bind.result_formats.len() > 1 && bind.result_formats.len() != columns {
             let message = format!("bind message has {} result formats but query has {columns} columns", bind.result_formats.len());

@@ -87,7 +87,14 @@ async fn computed_rows(serving: &Serving, point: &ReadPoint, request: &DmlReques
     if let Some((read, exprs)) = &request.short {
         return Ok((short_rows(point, read.as_ref(), exprs, request).await?, 0));
     }
-    let run = QueryRun { query: request.rows, parameters: request.parameters, cancel: request.cancel, optimize: true, profile: None };
+    let run = QueryRun {
+        query: request.rows,
+        parameters: request.parameters,
+        cancel: request.cancel,
+        optimize: true,
+        without_rule: "",
+        profile: None,
+    };
     let mut rows = serving.query(point, run).await?;
     let (mut batches, mut bytes) = (Vec::new(), 0);
     let held = serving.reserve("rows that a statement changes");

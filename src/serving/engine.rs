@@ -59,19 +59,7 @@ impl Serving {
         let options = options.set_bool("datafusion.optimizer.enable_physical_uncorrelated_scalar_subquery", true);
         // The two plans may disagree on what can be NULL; nothing here depends on it.
         let options = options.set_bool("datafusion.execution.skip_physical_aggregate_schema_check", true);
-        // Filters that are moved below a physical projection are matched by name: of two columns with one name the first would be taken. The logical plan has
-        // its filters where they belong already.
-        let rules: Vec<_> = base.physical_optimizers().iter().filter(|rule| !rule.name().starts_with("FilterPushdown")).cloned().collect();
-        // Projections are merged before orders are ensured, not after: a filter that took a projection in does not tell any more which of its expressions
-        // are constant, and so sorted.
-        let (merging, mut rules): (Vec<_>, Vec<_>) = rules.into_iter().partition(|rule| rule.name() == "ProjectionPushdown");
-        let place = rules.iter().position(|rule| rule.name() == "EnsureRequirements").unwrap_or(0);
-        rules.splice(place..place, merging.into_iter().take(1));
-        let state = SessionStateBuilder::new_from_existing(base)
-            .with_config(options)
-            .with_runtime_env(runtime)
-            .with_physical_optimizer_rules(rules)
-            .build();
+        let state = SessionStateBuilder::new_from_existing(base).with_config(options).with_runtime_env(runtime).build();
         let system = SystemSchemas::new(&state, store.clone(), view.clone(), system)?;
         let feeds = Feeds::new(store.clone(), view.clone());
         Ok(Serving {

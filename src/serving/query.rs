@@ -15,14 +15,14 @@ use datafusion::common::tree_node::Transformed;
 use datafusion::datasource::provider_as_source;
 use datafusion::execution::memory_pool::MemoryPool;
 use datafusion::execution::session_state::{SessionState, SessionStateBuilder};
-use datafusion::logical_expr::expr::Case;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{Expr, LogicalPlan, TableScan};
 use datafusion::physical_plan::execute_stream;
 use datafusion::scalar::ScalarValue;
 use eddyline_env::spawn;
-use eddyline_expr::bound::{BoundQuery, RelationSource};
+use eddyline_expr::bound::{BoundQuery, RelationSource, StepSource};
 use eddyline_expr::guard::guard_plan;
+use eddyline_expr::rules;
 use eddyline_expr::walk::{Walk, WalkPlan};
 use eddyline_types::{Error, Result, SqlState};
 use futures::stream::{BoxStream, StreamExt};
@@ -54,6 +54,8 @@ pub struct QueryRun<'a> {
     pub cancel: &'a Cancel,
     /// Whether the rules run that only make it faster.
     pub optimize: bool,
+    /// An optional rule that is left out.
+    pub without_rule: &'a str,
     /// Gets what the operators did.
     pub profile: Option<&'a Profile>,
 }
@@ -69,24 +71,13 @@ pub fn scalars(parameters: &[ArrayRef]) -> Result<Vec<ScalarValue>> {
         .collect()
 }
 
-/// Logical rules without which a plan could not run: they turn subqueries and DISTINCT into joins and aggregates.
-const NEEDED: [&str; 6] = [
-    "rewrite_set_comparison",
-    "replace_distinct_aggregate",
-    "decorrelate_predicate_subquery",
-    "scalar_subquery_to_join",
-    "decorrelate_lateral_join",
-    // The first 0 rows are nothing that can be kept sorted.
-    "eliminate_limit",
-];
-
 /// Logical rules that a plan of [`is_simple`] form gains by.
 const SIMPLE: [&str; 5] = ["simplify_expressions", "eliminate_filter", "push_down_limit", "push_down_filter", "optimize_projections"];
 
 /// The state with only some of its rules.
-fn with_rules(state: SessionState, names: &[&str]) -> SessionState {
-    let rules = state.optimizers().iter().filter(|rule| names.contains(&rule.name())).cloned().collect();
-    SessionStateBuilder::new_from_existing(state).with_optimizer_rules(rules).build()
+fn with_rules(state: &SessionState, is_chosen: &dyn Fn(&str) -> bool) -> SessionState {
+    let builder = SessionStateBuilder::new_from_existing(state.clone());
+    builder.with_optimizer_rules(rules::logical(is_chosen)).with_physical_optimizer_rules(rules::physical(is_chosen)).build()
 }
 
 /// The states that queries are planned with.
@@ -100,7 +91,7 @@ pub struct States {
 impl States {
     /// States with the settings of this one.
     pub fn new(all: SessionState) -> Self {
-        States { simple: with_rules(all.clone(), &SIMPLE), all }
+        States { simple: with_rules(&all, &|rule| SIMPLE.contains(&rule)), all: with_rules(&all, &|_| true) }
     }
 
     /// What all queries share.
@@ -109,9 +100,9 @@ impl States {
     }
 
     /// The state for a plan, with the time of now.
-    fn for_plan(&self, plan: &LogicalPlan, optimize: bool) -> SessionState {
-        let mut state = match (optimize, is_simple(plan)) {
-            (false, _) => with_rules(self.all.clone(), &NEEDED),
+    fn for_plan(&self, plan: &LogicalPlan, run: &QueryRun<'_>) -> SessionState {
+        let mut state = match (run.optimize && run.without_rule.is_empty(), is_simple(plan)) {
+            (false, _) => with_rules(&self.all, &|rule| run.optimize && rule != run.without_rule),
             (true, true) => self.simple.clone(),
             (true, false) => self.all.clone(),
         };
@@ -131,24 +122,13 @@ fn is_simple(plan: &LogicalPlan) -> bool {
     node && (matches!(plan, LogicalPlan::Values(_)) || !has_subquery()) && plan.inputs().into_iter().all(is_simple)
 }
 
-/// `coalesce` as the CASE that a rule would make of it: the function itself cannot run.
+/// Replaces the functions that only run after `simplify_expressions`.
 fn without_coalesce(plan: LogicalPlan) -> datafusion::common::Result<LogicalPlan> {
-    let to_case = |expr: Expr| match expr {
-        Expr::ScalarFunction(mut f) if f.func.name() == "coalesce" && !f.args.is_empty() => {
-            let last = f.args.pop().map(Box::new);
-            let branches = f.args.into_iter().map(|a| (Box::new(a.clone().is_not_null()), Box::new(a))).collect::<Vec<_>>();
-            Transformed::yes(match (branches.is_empty(), last) {
-                (true, Some(only)) => *only,
-                (_, last) => Expr::Case(Case::new(None, branches, last)),
-            })
-        }
-        other => Transformed::no(other),
-    };
     let done = plan.map_all_up(|node| {
         let names = NamePreserver::new(&node);
         let node = node.map_own(|e| {
             let name = names.save(&e);
-            Ok(e.map_up(|e| Ok(to_case(e)))?.update_data(|e| name.restore(e)))
+            Ok(Transformed::yes(name.restore(eddyline_expr::compiled::executable(e)?)))
         })?;
         node.map_data(|n| n.recompute_schema())
     });
@@ -186,8 +166,9 @@ const BATCHES_AHEAD: usize = 2;
 pub async fn run(states: &States, point: &ReadPoint, run: QueryRun<'_>) -> Result<QueryRows> {
     let plan = resolve(run.query.plan.clone(), point)?;
     let plan = bind_parameters(plan, run.parameters)?;
-    let state = states.for_plan(&plan, run.optimize);
-    let plan = if run.optimize { plan } else { without_coalesce(plan).map_err(from_datafusion)? };
+    let state = states.for_plan(&plan, &run);
+    let plan =
+        if run.optimize && run.without_rule != "simplify_expressions" { plan } else { without_coalesce(plan).map_err(from_datafusion)? };
     let (planned, started) = oneshot::channel();
     let (sender, receiver) = mpsc::channel(BATCHES_AHEAD);
     let (cancel, profile) = (run.cancel.clone(), run.profile.cloned());
@@ -305,6 +286,18 @@ fn conform(batch: RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
         Ok(batch) => Ok(batch),
         Err(e) => Err(Error::internal(format!("query result does not fit its description: {e}"))),
     }
+}
+
+/// The query with the results of its statement's earlier steps in place of their scans.
+pub fn with_results(query: &BoundQuery, results: &[Vec<RecordBatch>]) -> Result<BoundQuery> {
+    let plan = query.plan.clone().map_all_up(|node| {
+        let LogicalPlan::TableScan(scan) = &node else { return Ok(Transformed::no(node)) };
+        let Some(StepSource { step, schema }) = scan.source.downcast_ref() else { return Ok(Transformed::no(node)) };
+        let batches = results[*step].iter().map(|batch| conform(batch.clone(), schema)).collect::<Result<_>>().map_err(into_datafusion)?;
+        let source = provider_as_source(Arc::new(datafusion::datasource::MemTable::try_new(schema.clone(), vec![batches])?));
+        Ok(Transformed::yes(LogicalPlan::TableScan(TableScan { source, ..scan.clone() })))
+    });
+    Ok(BoundQuery { plan: plan.map_err(from_datafusion)?.data, output: query.output.clone() })
 }
 
 /// Puts the values of `$1`, `$2`, ... into a plan.

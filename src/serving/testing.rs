@@ -170,7 +170,7 @@ impl World {
     async fn rows(&self, plan: LogicalPlan) -> Result<Vec<RecordBatch>> {
         let output = Arc::new(plan.schema().as_arrow().clone());
         let query = BoundQuery { plan, output };
-        let run = QueryRun { query: &query, parameters: &[], cancel: &Cancel::default(), optimize: true, profile: None };
+        let run = QueryRun { query: &query, parameters: &[], cancel: &Cancel::default(), optimize: true, without_rule: "", profile: None };
         self.serving.query(&self.pin(), run).await?.rows.try_collect().await
     }
 
@@ -194,7 +194,7 @@ fn schema(nullable: bool) -> SchemaRef {
 }
 
 fn scan(id: u32) -> LogicalPlanBuilder {
-    let source = RelationSource::new(ObjectId(id), schema(id == 2), &[]);
+    let source = RelationSource::new(ObjectId(id), schema(id == 2));
     LogicalPlanBuilder::scan(if id == 1 { "t" } else { "bag" }, Arc::new(source), None).expect("a scan")
 }
 
@@ -350,7 +350,7 @@ async fn a_query_beyond_its_memory_is_refused_by_name() {
     let small = Serving::new(world.store.clone(), world.view.clone(), Arc::new(Nobody), config).expect("an engine");
     let plan = scan(1).aggregate(vec![col("s")], vec![count(lit(1i64))]).and_then(|b| b.build()).expect("a plan");
     let query = BoundQuery { output: Arc::new(plan.schema().as_arrow().clone()), plan };
-    let run = QueryRun { query: &query, parameters: &[], cancel: &Cancel::default(), optimize: true, profile: None };
+    let run = QueryRun { query: &query, parameters: &[], cancel: &Cancel::default(), optimize: true, without_rule: "", profile: None };
     let rows = small.query(&world.pin(), run).await.expect("a start");
     match rows.rows.try_collect::<Vec<_>>().await {
         Err(e) => assert_eq!(e.sqlstate(), SqlState::OUT_OF_MEMORY, "{e}"),

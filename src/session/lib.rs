@@ -31,6 +31,7 @@ mod tokens;
 pub mod transaction;
 mod upgrade;
 pub mod variables;
+mod zone;
 
 pub use budget::{Account, Budget, Charge};
 pub use coordinator::Coordinator;

@@ -85,6 +85,7 @@ fn kind(bound: &Bound) -> &'static str {
             DmlKind::Delete => "delete",
         },
         Bound::InsertRows { .. } => "insert",
+        Bound::Compound(_) => "update",
         Bound::CreateRelation(_)
         | Bound::FindColumns { .. }
         | Bound::InSteps { .. }
@@ -143,7 +144,10 @@ impl<'a> Binder<'a> {
     pub fn for_relation(session: &'a Session, catalog: Catalog, relation: &Relation) -> Self {
         let search_path = vec![relation.schema_name.clone(), DEFAULT_SCHEMA.to_owned()];
         // Whether it may be there was asked when it was made.
-        Binder { search_path, user: ROOT.to_owned(), ..Binder::in_catalog(session, catalog) }
+        let mut binder = Binder { search_path, user: ROOT.to_owned(), ..Binder::in_catalog(session, catalog) };
+        // A definition names its zone unless that is UTC.
+        Arc::make_mut(&mut binder.settings).remove("timezone");
+        binder
     }
 
     /// Binds a statement.
@@ -202,6 +206,7 @@ impl<'a> Binder<'a> {
             Bound::Query(query) => (query.parameters.clone(), Some(query.query.output.clone())),
             Bound::Declare { query, .. } => (query.parameters.clone(), None),
             Bound::InSteps { .. } => (Vec::new(), None),
+            Bound::Compound(steps) => (steps.parameters.clone(), steps.result.as_ref().map(|query| query.output.clone())),
             Bound::Follow(feed) => (Vec::new(), Some(feed.output.clone()).filter(|_| !matches!(feed.to, FeedTo::Cursor(_)))),
             Bound::Dml(dml) => (dml.parameters.clone(), dml.returning.as_ref().map(|r| r.output.clone())),
             Bound::Explain { json: true, .. } | Bound::ExplainExecute { json: true, .. } => (Vec::new(), Some(json_plan())),

@@ -340,7 +340,7 @@ impl Session {
                     if failpoint::hit_labelled("session.execute", prepared.kind()) {
                         return Err(Error::internal("fail point"));
                     }
-                    crate::run::run(self, prepared, parameters, &cancel).await
+                    crate::run::run(self, prepared, &crate::zone::from_client(parameters, &prepared.parameters)?, &cancel).await
                 };
                 contained_future(protocol, work).await
             }
@@ -353,7 +353,7 @@ impl Session {
         if matches!(prepared.kind(), "create" | "drop" | "store") {
             self.frontend.audit().statement(self.entry.options(), prepared.statement.text(), outcome.as_ref().err());
         }
-        outcome.map(|outcome| outcome.contained(self.protocol()).guarded_by((timer, deadline)))
+        outcome.map(|outcome| self.for_client(outcome).contained(self.protocol()).guarded_by((timer, deadline)))
     }
 
     /// The statements of one text that follow are one transaction, unless they say BEGIN and COMMIT themselves.

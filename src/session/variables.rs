@@ -89,6 +89,7 @@ const SPECS: &[Spec] = &[
     spec("lc_monetary", "C", Kind::Text, "Accepted without effect."),
     spec("lc_numeric", "C", Kind::Text, "Accepted without effect."),
     spec("lc_time", "C", Kind::Text, "Accepted without effect."),
+    spec("eddy_disabled_rule", "", Kind::Text, "An optimizer rule that SELECT leaves out."),
     spec("eddy_optimizer", "on", Kind::Bool, "Rules that only make a SELECT faster. Off: to see whether they change an answer."),
     spec("lock_timeout", "0", Kind::Millis, "How long a statement waits for rows that others are changing; 0: as long as they do."),
     spec("max_identifier_length", "63", Kind::ReadOnly, "Longest name in bytes."),
@@ -340,6 +341,11 @@ fn checked(name: &str, value: &str) -> Result<String> {
     };
     let invalid = || Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("invalid value for parameter \"{name}\": \"{value}\""));
     match spec.kind {
+        Kind::Text if name == "timezone" => eddyline_types::time_zone::setting(value).ok_or_else(invalid),
+        Kind::Text if name == "eddy_disabled_rule" => {
+            let mut known = eddyline_expr::rules::LOGICAL.into_iter().chain(eddyline_expr::rules::PHYSICAL).chain([""]);
+            known.find(|rule| rule.eq_ignore_ascii_case(value)).map(str::to_owned).ok_or_else(invalid)
+        }
         Kind::Text => Ok(value.to_owned()),
         Kind::ReadOnly => Err(Error::user(SqlState::CANT_CHANGE_PARAM, format!("parameter \"{name}\" cannot be changed"))),
         Kind::Integer => value.trim().parse::<i64>().map(|v| v.to_string()).map_err(|_| invalid()),

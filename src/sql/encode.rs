@@ -88,7 +88,7 @@ fn write(expr: &Expr, strength: u8) -> String {
             out.push_str(" END");
             out
         }
-        other => other.to_string(),
+        other => crate::without_marks(&other.to_string()),
     }
 }
 

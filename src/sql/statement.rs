@@ -124,6 +124,8 @@ pub enum Bound {
     Query(Box<SelectQuery>),
     /// INSERT, UPDATE, DELETE.
     Dml(Box<Dml>),
+    /// MERGE, or a statement with a data-modifying WITH query.
+    Compound(Box<Compound>),
     /// `COPY table FROM STDIN`: rows follow over the connection.
     CopyIn(Box<CopyIn>),
     /// A long INSERT of constants: all its rows, a column for each that is given.
@@ -526,5 +528,38 @@ impl Default for CopyOptions {
             quote: '"',
             escape: '"',
         }
+    }
+}
+
+/// A statement in several steps. All read one snapshot, and their changes are written together.
+#[derive(Clone, Debug)]
+pub struct Compound {
+    /// Each may scan the results of earlier ones.
+    pub steps: Vec<CompoundStep>,
+    /// The first step whose rows the command tag counts.
+    pub counted_from: usize,
+    /// The command tag.
+    pub command: &'static str,
+    /// What the statement returns.
+    pub result: Option<BoundQuery>,
+    /// Types of `$1`, `$2`, ...
+    pub parameters: Vec<DataType>,
+    /// Relations that any step reads.
+    pub reads: Vec<ObjectId>,
+}
+
+/// A step of a [`Compound`].
+#[derive(Clone, Debug)]
+pub enum CompoundStep {
+    /// A query that is evaluated once.
+    Rows(BoundQuery),
+    /// A change; its result is what it returns.
+    Modify(Box<Dml>),
+}
+
+impl Compound {
+    /// The steps that change a table.
+    pub fn modifications(&self) -> impl Iterator<Item = &Dml> {
+        self.steps.iter().filter_map(|step| if let CompoundStep::Modify(dml) = step { Some(dml.as_ref()) } else { None })
     }
 }

@@ -16,6 +16,7 @@ pub mod key;
 pub mod origin;
 pub mod sql_types;
 pub mod time_parse;
+pub mod time_zone;
 pub mod value_parse;
 pub mod value_text;
 pub mod vnode;

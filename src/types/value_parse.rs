@@ -43,7 +43,8 @@ pub fn parse_column(data_type: &DataType, texts: &[Option<&str>]) -> Result<Arra
         T::Date32 => primitive!(Date32Type, |t| parse_date(data_type, t)),
         T::Time64(TimeUnit::Microsecond) => primitive!(Time64MicrosecondType, |t| parse_time(data_type, t)),
         T::Timestamp(TimeUnit::Microsecond, zone) => {
-            primitive!(TimestampMicrosecondType, |t| parse_timestamp(data_type, t, zone.is_some()))
+            let zone = zone.as_deref().map(crate::time_zone::Zone::named).transpose()?;
+            primitive!(TimestampMicrosecondType, |t| parse_timestamp(data_type, t, zone))
         }
         T::Interval(IntervalUnit::MonthDayNano) => primitive!(IntervalMonthDayNanoType, |t| parse_interval(data_type, t)),
         T::Decimal128(p, s) => primitive!(Decimal128Type, |t| parse_decimal(t, *p, *s)),

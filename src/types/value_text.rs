@@ -3,6 +3,7 @@
 //! [`TextColumn`] resolves a column's type once; each value is then appended without allocating. [`crate::value_parse`] reads the
 //! text back.
 
+use crate::time_zone::{Zone, offset_text};
 use arrow::array::*;
 use arrow::datatypes::*;
 use std::io::Write;
@@ -40,7 +41,7 @@ pub enum TextColumn<'a> {
     /// `12:30:00.5`: nanoseconds of a unit.
     Time(IntColumn<'a>, i64),
     /// `2013-01-31 12:30:00.5`, with `+00` when there is a zone.
-    Timestamp(IntColumn<'a>, TimeUnit, bool),
+    Timestamp(IntColumn<'a>, TimeUnit, Option<Zone>),
     /// `1 mon 2 days 03:00:00`.
     Interval(&'a IntervalMonthDayNanoArray),
     /// Printed as an interval of hours: nanoseconds of a unit.
@@ -185,7 +186,7 @@ impl<'a> TextColumn<'a> {
             T::Timestamp(unit, zone) => {
                 let values =
                     by_unit!(unit, TimestampSecondType, TimestampMillisecondType, TimestampMicrosecondType, TimestampNanosecondType);
-                TextColumn::Timestamp(values, *unit, zone.is_some())
+                TextColumn::Timestamp(values, *unit, zone.as_deref().map(|name| Zone::named(name).unwrap_or(Zone::UTC)))
             }
             T::Duration(unit) => TextColumn::Duration(
                 by_unit!(unit, DurationSecondType, DurationMillisecondType, DurationMicrosecondType, DurationNanosecondType),
@@ -403,18 +404,22 @@ fn write_clock(nanos: i128, out: &mut Vec<u8>) {
     }
 }
 
-fn write_timestamp(value: i64, unit: TimeUnit, zone: bool, out: &mut Vec<u8>) {
+fn write_timestamp(value: i64, unit: TimeUnit, zone: Option<Zone>, out: &mut Vec<u8>) {
     if let Some(word) = infinite(value, i64::MIN, i64::MAX) {
         return out.extend_from_slice(word);
     }
     let per_second = SECOND / unit_nanos(unit);
     let seconds = value.div_euclid(per_second);
+    let offset = zone.map(|zone| zone.offset_at(seconds.saturating_mul(1_000_000)));
+    let seconds = seconds.saturating_add(offset.unwrap_or(0).into());
     let fraction = value.rem_euclid(per_second) * unit_nanos(unit);
     let before_christ = write_civil(seconds.div_euclid(DAY_SECONDS), out);
     out.push(b' ');
     write_clock(i128::from(seconds.rem_euclid(DAY_SECONDS)) * i128::from(SECOND) + i128::from(fraction), out);
-    if zone {
-        out.extend_from_slice(b"+00");
+    match offset {
+        None => {}
+        Some(0) => out.extend_from_slice(b"+00"),
+        Some(offset) => out.extend_from_slice(offset_text(offset).as_bytes()),
     }
     if before_christ {
         out.extend_from_slice(b" BC");

@@ -12,6 +12,7 @@ mod browser;
 mod bucket;
 mod cli;
 mod cluster;
+mod conformance;
 mod created;
 mod dashboards;
 mod disk_faults;

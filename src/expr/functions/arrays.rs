@@ -15,13 +15,13 @@ use std::ops::Range;
 use std::sync::Arc;
 
 /// Where the elements of a list are among all of its column; `None`: NULL.
-fn range(call: &Call<'_>, argument: usize, row: usize) -> Option<Range<usize>> {
+pub(super) fn range(call: &Call<'_>, argument: usize, row: usize) -> Option<Range<usize>> {
     let lists = call.args[argument].as_list::<i32>();
     let at = call.at(argument, row);
     lists.is_valid(at).then(|| lists.value_offsets()[at] as usize..lists.value_offsets()[at + 1] as usize)
 }
 
-fn elements(call: &Call<'_>, argument: usize) -> ArrayRef {
+pub(super) fn elements(call: &Call<'_>, argument: usize) -> ArrayRef {
     call.args[argument].as_list::<i32>().values().clone()
 }
 
@@ -30,7 +30,7 @@ fn comparator(left: &ArrayRef, right: &ArrayRef) -> Result<DynComparator> {
 }
 
 /// Lists made of elements of others.
-struct Lists {
+pub(super) struct Lists {
     sources: Vec<ArrayRef>,
     picked: Vec<(usize, usize)>,
     ends: Vec<usize>,
@@ -38,20 +38,20 @@ struct Lists {
 }
 
 impl Lists {
-    fn new(sources: Vec<ArrayRef>) -> Self {
+    pub(super) fn new(sources: Vec<ArrayRef>) -> Self {
         Lists { sources, picked: Vec::new(), ends: Vec::new(), valid: Vec::new() }
     }
 
-    fn take(&mut self, source: usize, elements: Range<usize>) {
+    pub(super) fn take(&mut self, source: usize, elements: Range<usize>) {
         self.picked.extend(elements.map(|at| (source, at)));
     }
 
-    fn end(&mut self, is_valid: bool) {
+    pub(super) fn end(&mut self, is_valid: bool) {
         self.ends.push(self.picked.len());
         self.valid.push(is_valid);
     }
 
-    fn finish(self) -> Result<ArrayRef> {
+    pub(super) fn finish(self) -> Result<ArrayRef> {
         let sources: Vec<&dyn Array> = self.sources.iter().map(AsRef::as_ref).collect();
         let values = if self.picked.is_empty() { new_empty_array(sources[0].data_type()) } else { interleave(&sources, &self.picked)? };
         let starts = std::iter::once(0).chain(self.ends.iter().copied());
@@ -108,7 +108,7 @@ fn numbers(call: &Call<'_>, value: impl Fn(usize, &[usize]) -> Option<i32>) -> R
     Ok(Arc::new((0..call.rows).map(each).collect::<Int32Array>()))
 }
 
-fn number(call: &Call<'_>, argument: usize, row: usize) -> i32 {
+pub(super) fn number(call: &Call<'_>, argument: usize, row: usize) -> i32 {
     call.args[argument].as_primitive::<Int32Type>().value(call.at(argument, row))
 }
 

@@ -1,10 +1,12 @@
 //! Functions of dates and times (Postgres' chapter 9.9), but for `extract` and its kin, which are in [`crate::dates`].
 
 use super::Overload;
-use super::kernel::{Bool, Date, Float8, Int4, Interval, Text, Time, Timestamp, Timestamptz, functions};
-use crate::operators::time::span;
+use super::kernel::{Bool, Date, Float8, Int4, Int8, Interval, Text, Time, Timestamp, Timestamptz, functions};
+use crate::errors::from_arrow;
+use crate::operators::time::{move_moment, scale, span};
 use arrow::datatypes::IntervalMonthDayNano;
 use eddyline_types::time_parse::days_from_civil;
+use eddyline_types::time_zone::Zone;
 use eddyline_types::value_text::civil_from_days;
 use eddyline_types::{Error, Result, SqlState};
 
@@ -159,8 +161,58 @@ fn overlaps(a: i64, b: i64, c: i64, d: i64) -> bool {
     }
 }
 
+/// Months and days move the wall clock; smaller units move the instant.
+pub(super) fn add_in(zone: Zone, instant: i64, by: IntervalMonthDayNano) -> Result<i64> {
+    let moved = |time: i64, by: IntervalMonthDayNano| move_moment(time, by, true).map_err(|_| out_of_range("timestamp"));
+    let calendar = IntervalMonthDayNano::new(by.months, by.days, 0);
+    let instant = if calendar == IntervalMonthDayNano::ZERO { instant } else { zone.to_instant(moved(zone.to_local(instant), calendar)?) };
+    moved(instant, IntervalMonthDayNano::new(0, 0, by.nanoseconds))
+}
+
+/// Units below a day keep the offset, so the two halves of a repeated hour stay apart.
+fn truncate_in(zone: Zone, field: &str, instant: i64) -> Result<i64> {
+    let (field, local) = (field.to_lowercase(), zone.to_local(instant));
+    let start = crate::dates::trunc(&field, local)?;
+    let keeps_offset = ["hour", "minute", "second"].iter().any(|unit| field.contains(unit));
+    Ok(if keeps_offset { instant - (local - start) } else { zone.to_instant(start) })
+}
+
+/// Rounds to `digits` fractional digits of a second, halves away from `origin`.
+fn round_micros(micros: i64, digits: i32, origin: i64) -> i64 {
+    let unit = 10i64.pow(6 - digits.clamp(0, 6).unsigned_abs());
+    let rest = micros.rem_euclid(unit);
+    let up = rest * 2 > unit || (rest * 2 == unit && micros > origin);
+    if is_infinite(micros) { micros } else { micros.saturating_add(if up { unit - rest } else { -rest }) }
+}
+
+/// 2000-01-01, from which PostgreSQL counts.
+const POSTGRES_EPOCH: i64 = 10_957 * DAY;
+
+/// The interval with these sums of fields, divided by `count`.
+fn interval_quotient(months: i64, days: i64, micros: i64, count: i64) -> Result<IntervalMonthDayNano> {
+    let field = |sum: i64| i32::try_from(sum).map_err(|_| out_of_range("interval"));
+    let mut value = scale(IntervalMonthDayNano::new(field(months)?, field(days)?, 0), 1.0 / count as f64).map_err(from_arrow)?;
+    let micros = if count == 1 { micros } else { (micros as f64 / count as f64).round_ties_even() as i64 };
+    value.nanoseconds = micros.checked_mul(1000).and_then(|n| n.checked_add(value.nanoseconds)).ok_or_else(|| out_of_range("interval"))?;
+    Ok(value)
+}
+
 pub(super) fn all() -> Vec<Overload> {
     functions! {
+        "eddy_add_in_zone"(time: Timestamptz, by: Interval, zone: Text) -> Timestamptz { add_in(Zone::named(zone)?, time, by) }
+        "eddy_date_trunc"(field: Text, time: Timestamptz, zone: Text) -> Timestamptz { truncate_in(Zone::named(zone)?, field, time) }
+        "eddy_round_time"(time: Timestamp, digits: Int4) -> Timestamp { round_micros(time, digits, POSTGRES_EPOCH) }
+        "eddy_round_time"(time: Timestamptz, digits: Int4) -> Timestamptz { round_micros(time, digits, POSTGRES_EPOCH) }
+        "eddy_round_time"(time: Time, digits: Int4) -> Time { round_micros(time, digits, 0) }
+        "eddy_round_time"(value: Interval, digits: Int4) -> Interval {
+            IntervalMonthDayNano { nanoseconds: round_micros(value.nanoseconds / 1000, digits, 0).saturating_mul(1000), ..value }
+        }
+        "eddy_interval_months"(value: Interval) -> Int4 { value.months }
+        "eddy_interval_days"(value: Interval) -> Int4 { value.days }
+        "eddy_interval_micros"(value: Interval) -> Int8 { value.nanoseconds / 1000 }
+        "eddy_interval_quotient"(months: Int8, days: Int8, micros: Int8, count: Int8) -> Interval {
+            interval_quotient(months, days, micros, count)
+        }
         "age"(later: Timestamp, earlier: Timestamp) -> Interval { age(later, earlier) }
         "age"(later: Timestamptz, earlier: Timestamptz) -> Interval { age(later, earlier) }
         "make_date"(year: Int4, month: Int4, of_month: Int4) -> Date { day(year, month, of_month)? as i32 }

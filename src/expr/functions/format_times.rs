@@ -4,6 +4,7 @@ use super::Overload;
 use super::kernel::{Date, Interval, Text, Timestamp, Timestamptz, functions};
 use arrow::datatypes::IntervalMonthDayNano;
 use eddyline_types::time_parse::days_from_civil;
+use eddyline_types::time_zone::{Zone, offset_text};
 use eddyline_types::value_text::civil_from_days;
 use eddyline_types::{Error, Result, SqlState};
 use std::borrow::Cow;
@@ -117,26 +118,25 @@ struct Fields {
     micros: i64,
     /// Days since 1970; `None`: of an interval.
     date: Option<i64>,
-    has_zone: bool,
+    /// The time zone and the instant, for `timestamptz`.
+    zone: Option<(Zone, i64)>,
 }
 
 impl Fields {
-    fn of_moment(time: i64, has_zone: bool) -> Self {
+    fn of_moment(time: i64, zone: Option<Zone>) -> Self {
+        let (time, zone) = (zone.map_or(time, |zone| zone.to_local(time)), zone.map(|zone| (zone, time)));
         let days = time.div_euclid(DAY);
         let (year, month, day) = civil_from_days(days);
-        Fields { year, month: month.into(), day: day.into(), micros: time.rem_euclid(DAY), date: Some(days), has_zone }
+        Fields { year, month: month.into(), day: day.into(), micros: time.rem_euclid(DAY), date: Some(days), zone }
+    }
+
+    fn offset(&self) -> i32 {
+        self.zone.map_or(0, |(zone, instant)| zone.offset_at(instant))
     }
 
     fn of_interval(value: IntervalMonthDayNano) -> Self {
         let months = i64::from(value.months);
-        Fields {
-            year: months / 12,
-            month: months % 12,
-            day: value.days.into(),
-            micros: value.nanoseconds / 1000,
-            date: None,
-            has_zone: false,
-        }
+        Fields { year: months / 12, month: months % 12, day: value.days.into(), micros: value.nanoseconds / 1000, date: None, zone: None }
     }
 
     /// Monday is 1.
@@ -284,9 +284,10 @@ fn field(f: &Fields, name: &str, plain: bool) -> Result<Cow<'static, str>> {
         "J" => Ok((f.date.unwrap_or(0) + 2_440_588).to_string().into()),
         "Q" => Ok(((f.month - 1) / 3 + 1).to_string().into()),
         "RM" => word(if f.month == 0 && f.date.is_none() { "" } else { ROMAN[(f.month - 1).rem_euclid(12) as usize] }, 4),
-        "TZ" => Ok(if f.has_zone { "UTC" } else { "" }.into()),
-        "TZH" | "OF" => Ok("+00".into()),
-        "TZM" => Ok("00".into()),
+        "TZ" => Ok(f.zone.map(|(zone, instant)| zone.abbreviation_at(instant)).unwrap_or_default().into()),
+        "OF" => Ok(offset_text(f.offset() / 60 * 60).into()),
+        "TZH" => Ok(offset_text(f.offset())[..3].to_owned().into()),
+        "TZM" => Ok(format!("{:02}", f.offset().abs() / 60 % 60).into()),
         // FF1 to FF6.
         fraction => {
             let digits: usize = fraction[2..].parse().unwrap_or(6);
@@ -599,15 +600,24 @@ fn infinite(time: i64) -> bool {
 pub(super) fn all() -> Vec<Overload> {
     functions! {
         "to_char"(time: Timestamp, pattern: Text) -> Text {
-            if infinite(time) || pattern.is_empty() { None } else { Some(format(&Fields::of_moment(time, false), &template(pattern))?) }
+            if infinite(time) || pattern.is_empty() { None } else { Some(format(&Fields::of_moment(time, None), &template(pattern))?) }
         }
         "to_char"(time: Timestamptz, pattern: Text) -> Text {
-            if infinite(time) || pattern.is_empty() { None } else { Some(format(&Fields::of_moment(time, true), &template(pattern))?) }
+            if infinite(time) || pattern.is_empty() { None } else { Some(format(&Fields::of_moment(time, Some(Zone::UTC)), &template(pattern))?) }
         }
         "to_char"(value: Interval, pattern: Text) -> Text {
             if pattern.is_empty() { None } else { Some(format(&Fields::of_interval(value), &template(pattern))?) }
         }
         "to_timestamp"(text: Text, pattern: Text) -> Timestamptz { read(text, &template(pattern))?.moment(text) }
+        "eddy_to_char"(time: Timestamptz, pattern: Text, zone: Text) -> Text {
+            let zone = Some(Zone::named(zone)?);
+            if infinite(time) || pattern.is_empty() { None } else { Some(format(&Fields::of_moment(time, zone), &template(pattern))?) }
+        }
+        "eddy_to_timestamp"(text: Text, pattern: Text, zone: Text) -> Timestamptz {
+            let items = template(pattern);
+            let time = read(text, &items)?.moment(text)?;
+            if items.iter().any(|item| matches!(item, Item::Field { name: "TZH", .. })) { time } else { Zone::named(zone)?.to_instant(time) }
+        }
         "to_date"(text: Text, pattern: Text) -> Date {
             i32::try_from(read(text, &template(pattern))?.days(text)?).map_err(|_| super::dates::out_of_range("date"))
         }

@@ -44,7 +44,8 @@ fn write(column: &TextColumn<'_>, array: &dyn Array, row: usize, out: &mut Vec<u
         }
         TextColumn::Timestamp(..) => {
             let text = column.text(row).replacen(' ', "T", 1);
-            string(&text.strip_suffix("+00").map_or(text.clone(), |t| format!("{t}+00:00")), out);
+            let ends_with_hours = matches!(text.as_bytes(), [.., b'+' | b'-', _, _]);
+            string(&if ends_with_hours { text + ":00" } else { text }, out);
         }
         TextColumn::List(list, element) => {
             let (values, offsets) = (list.values(), list.value_offsets());

@@ -11,13 +11,17 @@ pub mod types;
 mod arrays;
 mod bits;
 mod bytes;
+mod containers;
 mod dates;
+mod finalizers;
 mod format_numbers;
 mod format_times;
 mod json;
+mod jsonpath;
 mod math;
 mod numerics;
 mod regexes;
+mod series;
 mod text;
 mod type_of;
 mod variadic;
@@ -30,6 +34,7 @@ use arrow::array::{Array, ArrayRef, new_null_array};
 use arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion::common::Result as DfResult;
 use datafusion::error::DataFusionError;
+use datafusion::logical_expr::simplify::{ExprSimplifyResult, SimplifyContext};
 use datafusion::logical_expr::{
     ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, TypeSignature, Volatility,
 };
@@ -109,8 +114,8 @@ pub fn chapters() -> Vec<(&'static str, Vec<Overload>)> {
         ("Regular expressions", regexes::all()),
         ("Formatting", [format_times::all(), format_numbers::all()].concat()),
         ("Dates and times", dates::all()),
-        ("JSON", json::all()),
-        ("Arrays", arrays::all()),
+        ("JSON", [json::all(), jsonpath::all()].concat()),
+        ("Arrays", [arrays::all(), containers::all(), finalizers::all(), series::all()].concat()),
     ]
 }
 
@@ -132,18 +137,18 @@ pub fn find(name: &str) -> Option<Arc<ScalarUDF>> {
     BY_NAME.get(name).cloned()
 }
 
-/// The arguments' types as Postgres sees them: constants in quotes and NULL are open.
-pub fn argument_type(data_type: &DataType, constant: Option<&ScalarValue>) -> DataType {
-    match constant {
-        Some(ScalarValue::Utf8(_)) => DataType::Null,
-        _ => data_type.clone(),
-    }
+/// Resolves a call; `None`: the function is not in this registry. An argument of type `Null` is an untyped literal or parameter.
+pub fn resolve_call<'f>(function: &'f ScalarUDF, args: &[DataType]) -> Option<Result<Choice<'f>>> {
+    let function = function.inner().downcast_ref::<Function>()?;
+    Some(resolve(function.name.trim_start_matches("eddy_"), &function.overloads, args))
 }
 
-/// The types that the arguments of a call are to be cast to; `None`: the function is none of the registry.
-pub fn wanted_types(function: &ScalarUDF, args: &[DataType]) -> Option<Result<Vec<DataType>>> {
-    let function = function.inner().downcast_ref::<Function>()?;
-    Some(resolve(function.name, &function.overloads, args).map(|choice| choice.args))
+/// Applies a function of the registry to columns.
+fn evaluate(name: &str, args: Vec<ArrayRef>) -> Result<ArrayRef> {
+    let function = BY_NAME.get(name).and_then(|function| function.inner().downcast_ref::<Function>());
+    let rows = args.first().map_or(0, |first| first.len());
+    let args: Vec<ColumnarValue> = args.into_iter().map(ColumnarValue::Array).collect();
+    function.ok_or_else(|| resolve::unknown(name, &[]))?.call(&args, rows)
 }
 
 /// One name, with all its signatures.
@@ -182,7 +187,7 @@ impl Function {
         Function { name, overloads, signature: Signature::one_of(forms, volatility) }
     }
 
-    /// Before types are settled, in queries over the system catalog and in plans of older versions a call may have wider types than the signature.
+    /// In plans of older versions a call may have wider types than the signature.
     fn choose(&self, args: &[DataType]) -> Result<Choice<'_>> {
         fn narrow(of: &DataType) -> DataType {
             match of {
@@ -218,9 +223,12 @@ impl ScalarUDFImpl for Function {
     }
 
     fn return_field_from_args(&self, args: ReturnFieldArgs<'_>) -> DfResult<FieldRef> {
-        let constants = args.scalar_arguments.iter().copied().chain(std::iter::repeat(None));
-        let types: Vec<DataType> = args.arg_fields.iter().zip(constants).map(|(f, value)| argument_type(f.data_type(), value)).collect();
+        let types: Vec<DataType> = args.arg_fields.iter().map(|field| field.data_type().clone()).collect();
         Ok(Arc::new(Field::new(self.name, self.choose(&types).map_err(external)?.result, true)))
+    }
+
+    fn simplify(&self, args: Vec<Expr>, _: &SimplifyContext) -> DfResult<ExprSimplifyResult> {
+        Ok(containers::as_in_list(self.name, &args).map_or(ExprSimplifyResult::Original(args), ExprSimplifyResult::Simplified))
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> DfResult<ColumnarValue> {
@@ -250,7 +258,10 @@ impl Function {
 }
 
 /// `pg_typeof` of a type: without what stands in brackets behind it.
-pub(crate) fn type_name(of: &DataType) -> String {
+pub fn type_name(of: &DataType) -> String {
+    if let DataType::Struct(_) = of {
+        return "record".into();
+    }
     let name = pg_types::name(of);
     match name.split_once('(') {
         // `timestamp(3) with time zone`.

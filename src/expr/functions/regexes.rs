@@ -246,7 +246,7 @@ fn similar(pattern: &str, escape: &str) -> Result<String> {
     Ok(out)
 }
 
-fn is_match(text: &str, pattern: &str, letters: &str) -> Result<bool> {
+pub(super) fn is_match(text: &str, pattern: &str, letters: &str) -> Result<bool> {
     Ok(compiled(pattern, flags(letters)?)?.is_match(text))
 }
 

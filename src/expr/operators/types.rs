@@ -81,6 +81,10 @@ pub fn common_type(left: &DataType, right: &DataType) -> Option<DataType> {
             let element = common_type(l.data_type(), r.data_type())?;
             T::List(std::sync::Arc::new(arrow::datatypes::Field::new_list_field(element, true)))
         }
+        (T::Struct(l), T::Struct(r)) if l.len() == r.len() => {
+            let fields = l.iter().zip(r).map(|(l, r)| Some(l.as_ref().clone().with_data_type(common_type(l.data_type(), r.data_type())?)));
+            T::Struct(fields.collect::<Option<_>>()?)
+        }
         (T::Duration(_) | T::Time64(_), T::Interval(_)) | (T::Interval(_), T::Duration(_) | T::Time64(_)) => INTERVAL,
         _ => return None,
     })

@@ -27,6 +27,14 @@ fn command(kind: DmlKind) -> &'static str {
     }
 }
 
+pub(super) fn kind(kind: DmlKind) -> eddyline_serving::DmlKind {
+    match kind {
+        DmlKind::Insert => eddyline_serving::DmlKind::Insert,
+        DmlKind::Update => eddyline_serving::DmlKind::Update,
+        DmlKind::Delete => eddyline_serving::DmlKind::Delete,
+    }
+}
+
 /// How often a statement is computed again because its rows were changed meanwhile.
 const ATTEMPTS: usize = 100;
 
@@ -59,11 +67,7 @@ pub(crate) async fn run(session: &mut Session, dml: &Dml, parameters: &[ArrayRef
 async fn run_once(session: &mut Session, dml: &Dml, parameters: &[ArrayRef], cancel: &Cancel) -> Result<Outcome> {
     let command = command(dml.kind);
     session.check_table_writable(dml.relation, command)?;
-    let kind = match dml.kind {
-        DmlKind::Insert => eddyline_serving::DmlKind::Insert,
-        DmlKind::Update => eddyline_serving::DmlKind::Update,
-        DmlKind::Delete => eddyline_serving::DmlKind::Delete,
-    };
+    let kind = kind(dml.kind);
     let mut reads = dml.reads.clone();
     if !reads.contains(&dml.relation) {
         reads.push(dml.relation);
@@ -254,6 +258,13 @@ async fn insert_once(session: &mut Session, relation: &Arc<Relation>, changes: D
     write(session, relation, &desc, changes, locks, cancel).await
 }
 
+/// Adds changes to the open transaction.
+pub(super) fn collect(session: &mut Session, relation: &Arc<Relation>, desc: &TableDesc, changes: &DmlChanges, locks: Held) -> Result<()> {
+    let chunks = changes.inserts.iter().chain(&changes.changes);
+    let held = session.account.hold(chunks.map(|c| slice_bytes(c.batch())).sum())?;
+    session.transaction.collect(relation, desc, changes, locks, held)
+}
+
 /// Writes changes, or collects them for COMMIT. Locks are held until the change is visible.
 async fn write(
     session: &mut Session,
@@ -267,10 +278,7 @@ async fn write(
         return Ok(None);
     }
     if session.transaction.is_open() {
-        let chunks = changes.inserts.iter().chain(&changes.changes);
-        let held = session.account.hold(chunks.map(|c| slice_bytes(c.batch())).sum())?;
-        session.transaction.collect(relation, desc, &changes, locks, held)?;
-        return Ok(None);
+        return collect(session, relation, desc, &changes, locks).map(|()| None);
     }
     apply(session, vec![(relation.id, changes)], Some(locks), false, cancel).await.map(Some)
 }

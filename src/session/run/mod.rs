@@ -4,6 +4,7 @@
 //! [`named`] (PREPARE, EXECUTE), [`cursor`] (DECLARE, FETCH), [`follow`] (SUBSCRIBE), [`lookup`] (rows by key, without a statement), [`once`] (inserts that may be sent twice), [`store`] (VERIFY STORE, VACUUM FULL).
 
 pub mod alter;
+mod compound;
 pub mod copy;
 pub mod cursor;
 pub mod ddl;
@@ -152,6 +153,7 @@ pub(crate) fn dispatch<'a>(
     Box::pin(async move {
         match bound {
             Bound::Query(select) => query::select(session, select, parameters, cancel).await,
+            Bound::Compound(statement) => Box::pin(compound::run(session, statement, parameters, cancel)).await,
             Bound::Dml(statement) => dml::run(session, statement, parameters, cancel).await,
             Bound::CreateRelation(create) => ddl::create(session, create, cancel).await,
             Bound::Drop(drop) => ddl::drop_relations(session, drop, cancel).await,

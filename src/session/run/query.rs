@@ -51,7 +51,9 @@ async fn profiled(
         let batch = RecordBatch::try_new_with_options(select.query.output.clone(), batch.columns().to_vec(), &options)?;
         return Ok(Outcome::batch(Tag::Rows(select.tag), batch).at(epoch).with_notices(warnings));
     }
-    let run = QueryRun { query: &select.query, parameters, cancel, optimize: session.variables.is_on("eddy_optimizer"), profile };
+    let (optimize, without_rule) =
+        (session.variables.is_on("eddy_optimizer"), session.variables.get("eddy_disabled_rule").unwrap_or_default());
+    let run = QueryRun { query: &select.query, parameters, cancel, optimize, without_rule, profile };
     let rows = Box::pin(session.frontend.serving().query(&point, run)).await?;
     Ok(Outcome::rows(Tag::Rows(select.tag), rows.schema, rows.rows).at(epoch).with_notices(warnings))
 }

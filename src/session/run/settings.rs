@@ -14,12 +14,6 @@ use std::sync::Arc;
 /// SET name = value; `None`: DEFAULT.
 pub(crate) fn set(session: &mut Session, name: &str, value: Option<&str>, local: bool) -> Result<Outcome> {
     let done = Outcome::done(Tag::Plain("SET".into()));
-    let is_utc =
-        |zone: &str| ["utc", "gmt", "zulu", "z", "0", "+00", "+00:00", "00:00:00", "etc/utc"].contains(&zone.to_ascii_lowercase().as_str());
-    if name.eq_ignore_ascii_case("timezone") && value.is_some_and(|zone| !is_utc(zone)) {
-        return Err(Error::unsupported("sessions work in UTC; another time zone cannot be set")
-            .with_hint("Show times of another zone with AT TIME ZONE."));
-    }
     if let (true, Some(role)) = (name.eq_ignore_ascii_case("role"), value) {
         session.check_role(&session.frontend.catalog(), role)?;
     }

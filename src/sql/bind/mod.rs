@@ -1,75 +1,38 @@
 //! Trees to statements: names are looked up, types settled, plans made.
 //!
 //! Everything is a function of the tree and the [`BindContext`]: binding the same statement against the same catalog gives the same result.
+//!
+//! [`query`] and [`expr`] bind queries and expressions for all statements. [`dml`], [`ddl`] and [`utility`] hold the statements themselves.
 
-mod aggregates;
-mod alter;
-mod alter_checks;
-mod analyze;
-mod client;
-mod comments;
-mod conflict;
-mod copy;
-mod create;
-pub(crate) mod distinct;
+mod ddl;
 mod dml;
-mod drop;
-mod failure;
-mod feed;
-mod forms;
-mod frames;
-mod functions;
-mod index;
-mod keys;
-mod lookup;
-mod merged;
-mod multiset;
+mod expr;
 mod names;
-mod objects;
-mod one_row;
-mod operators;
-mod origin;
 mod output;
-mod parameters;
-mod past;
 mod query;
-mod recursive;
-mod rename;
-mod replace;
-mod rewrite;
 mod rights;
-mod roles;
-mod rows;
-mod secrets;
-mod sequences;
-mod series;
-mod session;
-mod short;
-mod show;
-mod steps;
-mod temporary;
-mod ties;
 mod types;
-mod typing;
-mod verify;
+mod utility;
 
+pub use ddl::replace::{with_readers, without};
+pub use ddl::secrets::without_secrets;
 pub(crate) use dml::parse_expr as parse_stored_expr;
-pub(crate) use failure::Failure;
-pub(crate) use names::options as planner_options;
+pub(crate) use expr::{pack, unpack};
 pub(crate) use output::shown;
-pub(crate) use query::Planned;
-pub use replace::{with_readers, without};
-pub use secrets::without_secrets;
+pub(crate) use query::{Planned, plans};
 
 use crate::parse::{CreateTree, Positions, Tree, on_big_stack};
 use crate::statement::{BindContext, Bound, Parsed};
 use arrow::datatypes::DataType;
+use ddl::{create, drop, objects, steps, temporary};
+use dml::{copy, rows};
 use eddyline_protocol::RelationKind;
 use eddyline_types::Result;
 use sqlparser::ast::Statement;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use utility::{analyze, feed, session, show, verify};
 
 /// Binds a statement. `types` are types of `$1`, `$2`, ... as far as the client gave them.
 pub fn bind(parsed: &Parsed, context: &BindContext<'_>, types: &[Option<DataType>]) -> Result<Bound> {
@@ -85,18 +48,14 @@ pub(crate) struct Binder<'a> {
     for_view: bool,
     /// Relations that were looked up.
     reads: RefCell<BTreeSet<eddyline_types::ObjectId>>,
-    /// The table whose hidden columns are visible: the target of UPDATE and DELETE.
-    bare: RefCell<Option<eddyline_types::ObjectId>>,
-    /// A table of which rows are deleted without a look at them.
-    unread: std::cell::Cell<Option<eddyline_types::ObjectId>>,
+    /// The table whose hidden columns are visible: the one that FOR UPDATE locks.
+    bare: std::cell::Cell<Option<eddyline_types::ObjectId>>,
     /// The view whose query this is: it knows tables as they were when it was created.
     viewing: Option<eddyline_types::ObjectId>,
-    /// How deep calls of functions are in the bodies of others.
-    inlining: std::cell::Cell<usize>,
     /// Views that are being expanded, to a limit.
     expanding: usize,
-    /// The query has grouping sets, to which the planner would add the columns that a primary key decides.
-    hides_keys: std::cell::Cell<bool>,
+    /// The time zone of the session or view; `None`: UTC.
+    zone: Option<Arc<str>>,
 }
 
 impl<'a> Binder<'a> {
@@ -107,12 +66,10 @@ impl<'a> Binder<'a> {
             types: types.to_vec(),
             for_view,
             reads: RefCell::default(),
-            bare: RefCell::default(),
-            unread: std::cell::Cell::default(),
+            bare: std::cell::Cell::default(),
             viewing: None,
-            inlining: std::cell::Cell::default(),
             expanding: 0,
-            hides_keys: std::cell::Cell::default(),
+            zone: context.settings.get("timezone").and_then(|setting| eddyline_types::time_zone::label(setting)),
         }
     }
 
@@ -181,22 +138,16 @@ impl<'a> Binder<'a> {
         create::stream_job(self)
     }
 
-    /// An expression over a schema, cast to a column's type.
-    pub(crate) fn assigned(
-        &self,
-        expr: &sqlparser::ast::Expr,
-        schema: &datafusion::common::DFSchema,
-        column: &eddyline_protocol::ColumnDef,
-    ) -> Result<datafusion::logical_expr::Expr> {
-        dml::assign(self, self.expr_over(expr, schema)?, schema, column)
+    pub(crate) fn failure(&self, error: datafusion::error::DataFusionError) -> eddyline_types::Error {
+        eddyline_expr::errors::from_datafusion(error)
     }
 
     fn bind_sql(&self, statement: &Statement) -> Result<Bound> {
         match statement {
-            Statement::Query(query) => Ok(Bound::Query(Box::new(client::bind_query(self, query)?))),
-            Statement::Insert(insert) => dml::bind_insert(self, insert),
-            Statement::Update(update) => dml::bind_update(self, update),
-            Statement::Delete(delete) => dml::bind_delete(self, delete),
+            Statement::Query(query) if !dml::modifies(query) => Ok(Bound::Query(Box::new(query::client::bind_query(self, query)?))),
+            Statement::Query(_) | Statement::Insert(_) | Statement::Update(_) | Statement::Delete(_) | Statement::Merge(_) => {
+                dml::bind_modifying(self, statement)
+            }
             other => session::bind_session(self, other),
         }
     }

@@ -1,26 +1,13 @@
-//! What names mean: relations by search path, functions, and where hidden columns show.
+//! What names in the catalog mean: relations by search path, and who may read them.
 
-use super::query::plan_view;
-use super::types::PgTypes;
-use super::verify::DEFINITION;
-use super::{Binder, output, past};
-use arrow::datatypes::{DataType, SchemaRef};
-use datafusion::catalog::TableFunction;
-use datafusion::common::config::ConfigOptions;
-use datafusion::common::{Column, Result as DfResult, TableReference};
-use datafusion::datasource::cte_worktable::CteWorkTable;
-use datafusion::datasource::provider_as_source;
-use datafusion::error::DataFusionError;
-use datafusion::logical_expr::planner::{ContextProvider, ExprPlanner, TypePlanner};
-use datafusion::logical_expr::{AggregateUDF, Expr, HigherOrderUDF, LogicalPlan, LogicalPlanBuilder, ScalarUDF, TableSource, WindowUDF};
-use eddyline_expr::bound::RelationSource;
+use super::{Binder, output};
+use datafusion::logical_expr::{ScalarUDF, TableSource};
 use eddyline_expr::registry;
 use eddyline_protocol::rights::{Object, Right};
 use eddyline_protocol::{Relation, RelationKind};
 use eddyline_types::{Error, Result, SqlState};
-use sqlparser::ast::{ObjectName, Spanned};
-use std::borrow::Cow;
-use std::sync::{Arc, LazyLock};
+use sqlparser::ast::{Ident, ObjectName, Spanned};
+use std::sync::Arc;
 
 /// Schemas that are the system's.
 pub(crate) const SYSTEM_SCHEMAS: [&str; 3] = ["pg_catalog", "information_schema", "eddy_catalog"];
@@ -40,12 +27,7 @@ pub(crate) struct Qualified {
 impl Binder<'_> {
     /// Schema and name of an object name; a database must be the session's.
     pub(crate) fn qualified(&self, name: &ObjectName) -> Result<Qualified> {
-        let mut parts = Vec::new();
-        for part in &name.0 {
-            let ident = part.as_ident().ok_or_else(|| Error::user(SqlState::SYNTAX_ERROR, format!("\"{part}\" is not a name")))?;
-            parts.push(crate::parse::fold(&ident.value, ident.quote_style.is_some()));
-        }
-        match parts.as_slice() {
+        match path(name)?.as_slice() {
             [name] => Ok(Qualified { schema: None, name: name.clone() }),
             [schema, name] => Ok(Qualified { schema: Some(schema.clone()), name: name.clone() }),
             [database, schema, name] if database == self.context.database => {
@@ -105,21 +87,16 @@ impl Binder<'_> {
         schema == eddyline_protocol::catalog::DEFAULT_SCHEMA || self.context.catalog.schemas.iter().any(|s| s == schema)
     }
 
-    /// What a scan of a relation plans to: hidden columns are projected away, views are replaced by their query.
-    fn source_of(&self, relation: &Arc<Relation>) -> Result<Arc<dyn TableSource>> {
+    /// Checks that the statement may read a relation, and records that it does.
+    pub(super) fn read(&self, relation: &Relation) -> Result<()> {
         self.allow(Right::Usage, &Object::Schema(relation.schema_name.clone()))?;
-        if self.unread.get() != Some(relation.id) {
-            self.allow(Right::Select, &Object::Relation(relation.id))?;
-        }
+        self.allow(Right::Select, &Object::Relation(relation.id))?;
         self.reads.borrow_mut().insert(relation.id);
         if self.for_view && relation.is_temporary() {
             return Err(Error::unsupported("views and sinks must not use temporary tables"));
         }
         match relation.kind {
-            RelationKind::View => {
-                let plan = plan_view(self, relation)?;
-                return Ok(Arc::new(Inlined::new(plan)));
-            }
+            RelationKind::View => {}
             RelationKind::Sink => {
                 return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" is a sink: it has no rows to read", relation.name)));
             }
@@ -155,27 +132,10 @@ impl Binder<'_> {
             }
             RelationKind::Table | RelationKind::MaterializedView => {}
         }
-        let is_declared = relation.kind == RelationKind::Table && relation.key.iter().all(|c| !relation.columns[*c].hidden);
-        let declared = if is_declared && !self.hides_keys.get() { relation.key.as_slice() } else { &[] };
-        let source: Arc<dyn TableSource> = Arc::new(RelationSource::new(relation.id, relation.schema(), declared));
-        let is_plain = relation.columns.iter().all(|c| !c.hidden && c.name_for(self.viewing) == Some(&c.name));
-        if is_plain || *self.bare.borrow() == Some(relation.id) {
-            return Ok(source);
-        }
-        let shown = |c: &eddyline_protocol::ColumnDef| {
-            let name = c.name_for(self.viewing).filter(|_| !c.hidden)?;
-            let column = Expr::Column(Column::new(Some(TableReference::bare(relation.name.as_str())), &c.name));
-            Some(if name == c.name { column } else { column.alias(name) })
-        };
-        let visible: Vec<Expr> = relation.columns.iter().filter_map(shown).collect();
-        let plan = LogicalPlanBuilder::scan(TableReference::bare(relation.name.clone()), source, None)
-            .and_then(|b| b.project(visible))
-            .and_then(|b| b.build())
-            .map_err(eddyline_expr::errors::from_datafusion)?;
-        Ok(Arc::new(Inlined::new(plan)))
+        Ok(())
     }
 
-    fn system_table(&self, name: &Qualified) -> Option<Arc<dyn TableSource>> {
+    pub(super) fn system_table(&self, name: &Qualified) -> Option<Arc<dyn TableSource>> {
         match &name.schema {
             Some(schema) if SYSTEM_SCHEMAS.contains(&schema.as_str()) => self.context.system.table(schema, &name.name),
             Some(_) => None,
@@ -183,151 +143,19 @@ impl Binder<'_> {
         }
     }
 
-    pub(super) fn table_source(&self, name: &Qualified) -> Result<Arc<dyn TableSource>> {
-        if let Some(source) = past::source(self, name) {
-            return source;
-        }
-        if let Some(source) = self.system_table(name) {
-            if self.for_view {
-                return Err(Error::unsupported(format!("a materialized view or sink cannot read the system table \"{}\"", name.name)));
-            }
-            return self.own_rows(&name.name, source);
-        }
-        if let Some(view) = name.name.strip_suffix(DEFINITION)
-            && let Some(view) = self.find(&Qualified { schema: name.schema.clone(), name: view.to_owned() })
-        {
-            self.allow(Right::Select, &Object::Relation(view.id))?;
-            let plan = plan_view(self, &view.clone())?;
-            return Ok(Arc::new(Inlined::new(plan)));
-        }
-        match self.find(name) {
-            Some(relation) => self.source_of(&relation.clone()),
-            None => Err(self.unknown_relation(name)),
-        }
+    /// A built-in scalar function. Those of the session and the catalog are not for views.
+    pub(super) fn scalar_function(&self, name: &str) -> Option<Arc<ScalarUDF>> {
+        registry::offered(name).or_else(|| self.context.system.scalar_function(name).filter(|_| !self.for_view))
     }
 }
 
-/// A scan that is replaced by a plan at once.
-pub(super) struct Inlined {
-    schema: SchemaRef,
-    plan: LogicalPlan,
+/// A name as PostgreSQL folds it.
+pub(crate) fn folded(name: &Ident) -> String {
+    crate::parse::fold(&name.value, name.quote_style.is_some())
 }
 
-impl Inlined {
-    pub(super) fn new(plan: LogicalPlan) -> Self {
-        Inlined { schema: plan.schema().as_arrow().clone().into(), plan }
-    }
-}
-
-impl TableSource for Inlined {
-    fn schema(&self) -> SchemaRef {
-        self.schema.clone()
-    }
-
-    fn get_logical_plan(&self) -> Option<Cow<'_, LogicalPlan>> {
-        Some(Cow::Borrowed(&self.plan))
-    }
-}
-
-/// Options of planning; the same as those of the registry's sessions.
-pub(crate) fn options() -> &'static Arc<ConfigOptions> {
-    registry::session_state().config_options()
-}
-
-fn function_name(name: &str) -> &str {
-    name.strip_prefix("pg_catalog.").unwrap_or(name)
-}
-
-impl ContextProvider for Binder<'_> {
-    fn get_table_source(&self, name: TableReference) -> DfResult<Arc<dyn TableSource>> {
-        let qualified = match name {
-            TableReference::Bare { table } => Qualified { schema: None, name: table.to_string() },
-            TableReference::Partial { schema, table } => Qualified { schema: Some(schema.to_string()), name: table.to_string() },
-            TableReference::Full { catalog, schema, table } => {
-                if *catalog != *self.context.database {
-                    let e = Error::unsupported(format!("cross-database references are not implemented: \"{catalog}.{schema}.{table}\""));
-                    return Err(DataFusionError::External(Box::new(e)));
-                }
-                Qualified { schema: Some(schema.to_string()), name: table.to_string() }
-            }
-        };
-        self.table_source(&qualified).map_err(|e| DataFusionError::External(Box::new(e)))
-    }
-
-    fn get_table_function_source(&self, name: &str, args: Vec<Expr>) -> DfResult<Arc<dyn TableSource>> {
-        let state = registry::session_state();
-        let name = function_name(name).to_lowercase();
-        let name = if name == super::series::SERIES { "generate_series".to_owned() } else { name };
-        let system = if self.for_view { None } else { self.context.system.table_function(&name) };
-        let function: Arc<TableFunction> = system.or_else(|| state.table_functions().get(&name).cloned()).ok_or_else(|| {
-            let e = Error::user(SqlState::UNDEFINED_FUNCTION, format!("function {name}(...) does not exist in FROM"));
-            DataFusionError::External(Box::new(e))
-        })?;
-        let provider = function.create_table_provider_with_args(datafusion::catalog::TableFunctionArgs::new(&args, state))?;
-        Ok(provider_as_source(provider))
-    }
-
-    fn create_cte_work_table(&self, name: &str, schema: SchemaRef) -> DfResult<Arc<dyn TableSource>> {
-        Ok(provider_as_source(Arc::new(CteWorkTable::new(name, schema))))
-    }
-
-    fn get_expr_planners(&self) -> &[Arc<dyn ExprPlanner>] {
-        super::operators::planners()
-    }
-
-    fn get_type_planner(&self) -> Option<Arc<dyn TypePlanner>> {
-        static TYPES: LazyLock<Arc<dyn TypePlanner>> = LazyLock::new(|| Arc::new(PgTypes));
-        Some(TYPES.clone())
-    }
-
-    fn get_function_meta(&self, name: &str) -> Option<Arc<ScalarUDF>> {
-        let name = function_name(name);
-        if let Some(offered) = registry::offered(name) {
-            return Some(offered);
-        }
-        if !self.for_view
-            && let Some(function) = self.context.system.scalar_function(name)
-        {
-            return Some(function);
-        }
-        None
-    }
-
-    fn get_higher_order_meta(&self, name: &str) -> Option<Arc<HigherOrderUDF>> {
-        registry::session_state().higher_order_functions().get(name).cloned()
-    }
-
-    fn get_aggregate_meta(&self, name: &str) -> Option<Arc<AggregateUDF>> {
-        let name = function_name(name);
-        registry::aggregate(name)
-    }
-
-    fn get_window_meta(&self, name: &str) -> Option<Arc<WindowUDF>> {
-        let name = function_name(name);
-        registry::window(name)
-    }
-
-    fn get_variable_type(&self, _: &[String]) -> Option<DataType> {
-        None
-    }
-
-    fn options(&self) -> &ConfigOptions {
-        options()
-    }
-
-    fn udf_names(&self) -> Vec<String> {
-        registry::offered_names()
-    }
-
-    fn higher_order_function_names(&self) -> Vec<String> {
-        Vec::new()
-    }
-
-    fn udaf_names(&self) -> Vec<String> {
-        registry::session_state().aggregate_functions().keys().cloned().collect()
-    }
-
-    fn udwf_names(&self) -> Vec<String> {
-        registry::session_state().window_functions().keys().cloned().collect()
-    }
+/// The folded parts of a dotted name.
+pub(crate) fn path(name: &ObjectName) -> Result<Vec<String>> {
+    let parts: Option<Vec<String>> = name.0.iter().map(|part| part.as_ident().map(folded)).collect();
+    parts.ok_or_else(|| Error::user(SqlState::SYNTAX_ERROR, format!("\"{name}\" is not a name")))
 }

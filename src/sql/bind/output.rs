@@ -1,7 +1,7 @@
 //! Names: of output columns as Postgres gives them, and near misses for hints.
 
 use crate::parse::fold;
-use sqlparser::ast::{Expr, Ident, Query, SelectItem, SetExpr};
+use sqlparser::ast::{Expr, Query, SelectItem, SetExpr};
 
 /// Marks where a column name stops and the number that makes it unique inside the planner begins.
 const MARK: char = '\u{1}';
@@ -14,25 +14,6 @@ pub(crate) fn shown(name: &str) -> &str {
 /// A name that prints the same and differs from all others.
 pub(crate) fn unique(name: &str, number: usize) -> String {
     format!("{name}{MARK}{number}")
-}
-
-/// Gives every expression of a select list the name that Postgres gives it, and makes repeated names differ.
-pub(crate) fn name_items(items: &mut [SelectItem]) {
-    let mut seen = std::collections::BTreeSet::new();
-    for (number, item) in items.iter_mut().enumerate() {
-        let (name, expr) = match item {
-            SelectItem::UnnamedExpr(expr) => (column_name(expr), expr.clone()),
-            SelectItem::ExprWithAlias { expr, alias } => (fold(&alias.value, alias.quote_style.is_some()), expr.clone()),
-            SelectItem::ExprWithAliases { .. } | SelectItem::QualifiedWildcard(..) | SelectItem::Wildcard(_) => continue,
-        };
-        let plain = matches!(item, SelectItem::UnnamedExpr(Expr::Identifier(_) | Expr::CompoundIdentifier(_)));
-        if !seen.insert(name.clone()) {
-            *item = SelectItem::ExprWithAlias { expr, alias: Ident::with_quote('"', unique(&name, number)) };
-        } else if !plain {
-            // An internal name of its own: "?column?" could clash with nothing that a user can write, "count" could.
-            *item = SelectItem::ExprWithAlias { expr, alias: Ident::with_quote('"', name) };
-        }
-    }
 }
 
 /// How a column without alias is called.

@@ -3,13 +3,14 @@
 //! [`check`] knows what each kind of statement needs. Rows that a query reads are checked where their relation is looked up ([`Binder::allow`]), for views with
 //! their owner's rights.
 
-use super::names::Inlined;
-use super::roles::role_name;
-use super::{Binder, functions};
+use crate::bind::Binder;
+use crate::bind::ddl::functions;
+use crate::bind::ddl::roles::role_name;
+use crate::bind::query::plans;
 use crate::parse::{Objects, RightsTree};
 use crate::statement::{Bound, Dml, DmlKind};
 use datafusion::common::ScalarValue;
-use datafusion::logical_expr::{LogicalPlanBuilder, TableSource, col, lit};
+use datafusion::logical_expr::{Expr, LogicalPlan, lit};
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::rights::{Later, Object, Right};
 use eddyline_protocol::role::RoleOptions;
@@ -65,7 +66,7 @@ impl Binder<'_> {
     }
 
     /// What a user may see of a table of the system: statements and undecodable rows of others are not his business.
-    pub(super) fn own_rows(&self, name: &str, source: Arc<dyn TableSource>) -> Result<Arc<dyn TableSource>> {
+    pub(super) fn own_rows(&self, name: &str, source: LogicalPlan) -> Result<LogicalPlan> {
         let catalog = self.context.catalog;
         let strings = |names: Vec<&str>| names.into_iter().map(lit).collect();
         let (column, own) = match name {
@@ -78,10 +79,8 @@ impl Binder<'_> {
             "pg_stat_activity" => ("usename", strings(catalog.roles_of(self.context.user).into_iter().collect())),
             _ => return Ok(source),
         };
-        let plan = LogicalPlanBuilder::scan(name, source, None)
-            .and_then(|plan| plan.filter(col(format!("\"{column}\"")).in_list(own, false)))
-            .and_then(|plan| plan.build());
-        Ok(Arc::new(Inlined::new(plan.map_err(|e| self.failure(e))?)))
+        let column = source.schema().qualified_field_with_unqualified_name(column).map_err(|e| self.failure(e))?.into();
+        plans::filter(source, Some(Expr::Column(column).in_list(own, false)))
     }
 }
 
@@ -120,6 +119,7 @@ pub(super) fn check(binder: &Binder<'_>, bound: &Bound) -> Result<()> {
         Bound::CreateToken(token) if token.user == binder.context.user => Ok(()),
         Bound::CreateToken(_) => only_superusers("create tokens of others"),
         Bound::Dml(dml) => check_dml(binder, dml),
+        Bound::Compound(compound) => compound.modifications().try_for_each(|dml| check_dml(binder, dml)),
         Bound::CopyIn(copy) | Bound::InsertRows { into: copy, .. } => binder.allow(Right::Insert, &Object::Relation(copy.relation)),
         Bound::Query(query) | Bound::Declare { query, .. } => {
             query.locking.as_ref().map_or(Ok(()), |rows| binder.allow(Right::Update, &Object::Relation(rows.relation)))

@@ -1,9 +1,6 @@
 //! SQL types to Arrow types. Timestamps are microseconds, strings are `Utf8`, NUMERIC without precision has 38 digits, 10 after the point.
 
-use arrow::datatypes::{DataType, Field, FieldRef, IntervalUnit, TimeUnit};
-use datafusion::common::Result as DfResult;
-use datafusion::error::DataFusionError;
-use datafusion::logical_expr::planner::TypePlanner;
+use arrow::datatypes::{DataType, Field, IntervalUnit, TimeUnit};
 use eddyline_expr::pg_types;
 use eddyline_protocol::TextLength;
 use eddyline_types::{Error, Result, SqlState, sql_types};
@@ -120,15 +117,4 @@ fn decimal(info: &ExactNumberInfo) -> Result<DataType> {
         ));
     }
     Ok(DataType::Decimal128(precision as u8, scale as i8))
-}
-
-/// Gives the planner the types above.
-#[derive(Debug)]
-pub(crate) struct PgTypes;
-
-impl TypePlanner for PgTypes {
-    fn plan_type_field(&self, sql: &Sql) -> DfResult<Option<FieldRef>> {
-        let data_type = arrow_type(sql).map_err(|e| DataFusionError::External(Box::new(e)))?;
-        Ok(Some(Arc::new(Field::new("", data_type, true))))
-    }
 }

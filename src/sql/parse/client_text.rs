@@ -4,19 +4,20 @@
 //! for which there is a function of ours.
 
 use datafusion_pg_catalog::sql::PostgresCompatibilityParser;
-use eddyline_types::{Error, Result, SqlState};
 use regex::Regex;
 use sqlparser::ast::{Query, Statement};
 use std::sync::LazyLock;
 
-/// The query of a client's text, rewritten.
-pub(crate) fn client_query(text: &str) -> Result<Box<Query>> {
+/// Rewritten forms of a client's query, the more faithful one first.
+pub(crate) fn client_queries(text: &str) -> impl Iterator<Item = Box<Query>> {
     static PARSER: LazyLock<PostgresCompatibilityParser> = LazyLock::new(PostgresCompatibilityParser::new);
-    let mut statements = PARSER.parse(&rewrite(text)).map_err(|e| Error::user(SqlState::SYNTAX_ERROR, e.to_string()))?;
-    match (statements.pop(), statements.is_empty()) {
-        (Some(Statement::Query(query)), true) => Ok(query),
-        _ => Err(Error::user(SqlState::SYNTAX_ERROR, "one query is expected")),
-    }
+    let text = rewrite(text);
+    let ours = super::parse(&text)
+        .into_iter()
+        .flatten()
+        .filter_map(|p| if let super::Tree::Sql(statement) = p.tree { Some(*statement) } else { None });
+    let all = ours.chain(std::iter::once(text).flat_map(|text| PARSER.parse(&text).unwrap_or_default()));
+    all.filter_map(|statement| if let Statement::Query(query) = statement { Some(query) } else { None })
 }
 
 /// The text, with what is not understood replaced.

@@ -13,6 +13,9 @@ use std::collections::BTreeMap;
 /// CREATE SOURCE, TABLE or SINK.
 #[derive(Clone, Debug)]
 pub(crate) struct CreateTree {
+    /// For a sink, as in [`CreateViewTree`].
+    pub zone: Option<String>,
+    pub options_at: Option<usize>,
     pub kind: RelationKind,
     /// CREATE TEMPORARY TABLE.
     pub temporary: bool,
@@ -63,6 +66,9 @@ pub(crate) struct CreateViewTree {
     pub columns: Vec<Named>,
     pub query: Box<ast::Query>,
     pub query_text: String,
+    pub zone: Option<String>,
+    /// The byte of the statement's text at which the list of options starts, or would.
+    pub options_at: usize,
 }
 
 /// COPY.
@@ -121,12 +127,11 @@ fn parse_view(c: &mut Cursor<'_>, materialized: bool) -> Result<CreateViewTree> 
     let if_not_exists = c.if_not_exists();
     let name = c.object_name()?;
     let columns = if c.at(&Token::LParen) { name_list(c)? } else { Vec::new() };
-    if c.eat_words(&["with"]) {
-        options(c)?;
-    }
+    let (has_options, options_at) = (c.eat_words(&["with"]), c.byte() - c.byte_range().0);
+    let zone = if has_options { options(c)?.remove("timezone") } else { None };
     c.expect_words(&["as"])?;
     let (query, query_text) = parse_query(c)?;
-    Ok(CreateViewTree { materialized, or_replace: false, if_not_exists, name, columns, query, query_text })
+    Ok(CreateViewTree { materialized, or_replace: false, if_not_exists, name, columns, query, query_text, zone, options_at })
 }
 
 /// A query up to the end of the statement, and its text.
@@ -169,6 +174,8 @@ fn parse_relation(c: &mut Cursor<'_>, kind: RelationKind, temporary: bool) -> Re
         from: None,
         query: None,
         without_columns: None,
+        zone: None,
+        options_at: None,
     };
     let has_list = kind != RelationKind::Sink && c.at(&Token::LParen);
     let columns_at = c.byte() + usize::from(has_list);
@@ -188,7 +195,9 @@ fn parse_relation(c: &mut Cursor<'_>, kind: RelationKind, temporary: bool) -> Re
         } else if kind != RelationKind::Sink && c.eat_words(&["include"]) {
             include(c, &mut tree)?;
         } else if c.eat_words(&["with"]) {
+            tree.options_at = (kind == RelationKind::Sink).then(|| c.byte() - c.byte_range().0);
             tree.options.extend(options(c)?);
+            tree.zone = tree.options_at.and_then(|_| tree.options.remove("timezone")).or(tree.zone);
         } else if c.eat_words(&["format"]) {
             tree.format = c.identifier()?.to_lowercase();
             if c.eat_words(&["encode"]) {

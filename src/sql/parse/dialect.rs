@@ -29,6 +29,42 @@ pub(crate) struct Postgres {
     pub has_versions: bool,
 }
 
+fn is_word(token: &Token, word: &str) -> bool {
+    matches!(token, Token::Word(w) if w.quote_style.is_none() && w.value.eq_ignore_ascii_case(word))
+}
+
+/// Expressions of PostgreSQL that start with a word which sqlparser would take for a column or call.
+fn keyword_prefix(parser: &mut Parser<'_>) -> Result<Option<Expr>, ParserError> {
+    use sqlparser::ast::{BinaryOperator, Ident, TypedString};
+    let [first, second, _, _, fifth] = parser.peek_tokens_ref().map(|token| &token.token);
+    let is_string = |token: &Token| matches!(token, Token::SingleQuotedString(_));
+    let is_type = is_string(second) && ["jsonpath", "bpchar", "name", "oid", "inet", "cidr"].iter().any(|name| is_word(first, name));
+    if is_type || (is_word(first, "interval") && *second == Token::LParen && is_string(fifth)) {
+        let (data_type, value) = (parser.parse_data_type()?, parser.parse_value()?);
+        return Ok(Some(Expr::TypedString(TypedString { data_type, value, uses_odbc_syntax: false })));
+    }
+    let is_operand = !matches!(second, Token::Comma | Token::RParen | Token::Eq | Token::EOF) && !is_word(second, "from");
+    if let Some(prefix) = ["SYMMETRIC", "ASYMMETRIC", "VARIADIC"].into_iter().find(|word| is_word(first, word) && is_operand) {
+        parser.next_token();
+        let value = Box::new(parser.parse_subexpr(STOCK.prec_value(Precedence::Between))?);
+        return Ok(Some(Expr::Prefixed { prefix: Ident::new(prefix), value }));
+    }
+    if matches!(first, Token::Word(word) if word.value == super::marks::PART) {
+        let root = Expr::Identifier(parser.parse_identifier()?);
+        let left = Box::new(parser.parse_compound_expr(root, Vec::new())?);
+        parser.expect_token(&Token::Eq)?;
+        return Ok(Some(Expr::BinaryOp { left, op: BinaryOperator::Assignment, right: Box::new(parser.parse_expr()?) }));
+    }
+    if parser.parse_keywords(&[Keyword::GROUPING, Keyword::SETS]) {
+        parser.expect_token(&Token::LParen)?;
+        let set =
+            |p: &mut Parser<'_>| Ok(if p.consume_tokens(&[Token::LParen, Token::RParen]) { Vec::new() } else { vec![p.parse_expr()?] });
+        let sets = parser.parse_comma_separated(set)?;
+        return parser.expect_token(&Token::RParen).map(|_| Some(Expr::GroupingSets(sets)));
+    }
+    Ok(None)
+}
+
 macro_rules! as_stock {
     ($($name:ident)*) => {
         $(fn $name(&self) -> bool {
@@ -52,7 +88,7 @@ impl Dialect for Postgres {
         let op = match parser.peek_token_ref().token {
             Token::Minus => UnaryOperator::Minus,
             Token::Plus => UnaryOperator::Plus,
-            _ => return None,
+            _ => return keyword_prefix(parser).transpose(),
         };
         parser.next_token();
         Some(parser.parse_subexpr(ABOVE_SIGNS).map(|expr| Expr::UnaryOp { op, expr: Box::new(expr) }))
@@ -60,6 +96,10 @@ impl Dialect for Postgres {
 
     /// `a IS DISTINCT FROM b AND c`: the right side ends before AND.
     fn parse_infix(&self, parser: &mut Parser<'_>, left: &Expr, precedence: u8) -> Option<Result<Expr, ParserError>> {
+        if is_word(&parser.peek_token_ref().token, "isnull") {
+            parser.next_token();
+            return Some(Ok(Expr::IsNull(Box::new(left.clone()))));
+        }
         let not = parser.parse_keywords(&[Keyword::IS, Keyword::NOT, Keyword::DISTINCT, Keyword::FROM]);
         if !not && !parser.parse_keywords(&[Keyword::IS, Keyword::DISTINCT, Keyword::FROM]) {
             return None;
@@ -78,6 +118,7 @@ impl Dialect for Postgres {
                 Some(Ok(STOCK.prec_value(Precedence::PgOther)))
             }
             Token::Word(w) if w.keyword == Keyword::OPERATOR => Some(Ok(STOCK.prec_value(Precedence::PgOther))),
+            token if is_word(token, "isnull") => Some(Ok(STOCK.prec_value(Precedence::Is))),
             _ => STOCK.get_next_precedence(parser),
         }
     }

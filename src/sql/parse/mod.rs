@@ -12,6 +12,7 @@ mod dialect;
 mod feed;
 mod fields;
 mod index;
+pub(crate) mod marks;
 mod mentions;
 mod objects;
 mod rights;
@@ -25,7 +26,7 @@ mod walk;
 mod weight;
 
 pub(crate) use alter::{AlterAction, AlterTree};
-pub(crate) use client_text::client_query;
+pub(crate) use client_text::client_queries;
 pub(crate) use create::{ColumnTree, CopySource, CopyTree, CreateTree, CreateViewTree, Named};
 pub(crate) use cursor::{Cursor, fold};
 pub(crate) use feed::{FeedTree, SubscriptionTree};
@@ -40,7 +41,7 @@ pub(crate) use sequences::SequenceOptions;
 pub(crate) use show::ShowTree;
 pub(crate) use text::Positions;
 pub(crate) use using::JOIN_ALIAS;
-pub(crate) use walk::{walk, walk_mut};
+pub(crate) use walk::{has_query, walk, walk_mut};
 pub use weight::of_parsed as weight;
 
 use crate::statement::{CursorOptions, FeedTo, Motion, Parsed};
@@ -181,6 +182,17 @@ pub(crate) enum Tree {
     Rows(Box<RowsTree>),
 }
 
+impl Tree {
+    /// The option `timezone` of a view or sink.
+    pub(crate) fn zone_option(&self) -> Option<&str> {
+        match self {
+            Tree::CreateView(view) => view.zone.as_deref(),
+            Tree::Create(sink) => sink.zone.as_deref(),
+            _ => None,
+        }
+    }
+}
+
 /// Runs `f` on a stack that is large enough for [`MAX_DEPTH`].
 pub(crate) fn on_big_stack<T>(f: impl FnOnce() -> T) -> T {
     stacker::maybe_grow(128 << 20, STACK_BYTES, f)
@@ -212,7 +224,7 @@ fn parse_statements(text: &str) -> Result<Vec<Parsed>> {
         .tokenize_with_location()
         .map_err(|e| text::tokenizer_error(e, &positions, text))?;
     let tokens = tokens.into_iter().filter(|t| !matches!(t.token, Token::Whitespace(_) | Token::EOF)).collect();
-    let tokens = fields::with_stars_named(using::with_aliases_inside(tokens));
+    let tokens = marks::rewritten(fields::with_stars_named(using::with_aliases_inside(tokens)), &positions)?;
     let mut statements = Vec::new();
     let mut rest = tokens.as_slice();
     while !rest.is_empty() {
@@ -307,13 +319,7 @@ fn parse_tree(c: &mut Cursor<'_>) -> Result<Tree> {
     } else if let Some(construct) = refused_statement(c) {
         return Err(c.refuse(construct));
     }
-    let mut statement = if c.at_words(&["insert"]) {
-        parse_insert(c)?
-    } else if c.at_words(&["table"]) {
-        Statement::Query(c.sqlparser(|p| p.parse_query())?)
-    } else {
-        c.sqlparser(|p| p.parse_statement())?
-    };
+    let mut statement = if c.at_words(&["insert"]) { parse_insert(c)? } else { c.sqlparser(|p| p.parse_statement())? };
     check_depth(&mut statement)?;
     Ok(Tree::Sql(Box::new(statement)))
 }

@@ -17,6 +17,18 @@ pub(crate) fn walk_mut<B>(tree: &mut impl VisitMut, visitor: &mut dyn VisitorMut
     ending.result.map_or(ControlFlow::Continue(()), ControlFlow::Break)
 }
 
+/// Whether a tree has a subquery.
+pub(crate) fn has_query(tree: &impl Visit) -> bool {
+    struct Queries;
+    impl Visitor for Queries {
+        type Break = ();
+        fn pre_visit_query(&mut self, _: &ast::Query) -> ControlFlow<()> {
+            ControlFlow::Break(())
+        }
+    }
+    walk(tree, &mut Queries).is_break()
+}
+
 struct Any<'v, V: ?Sized>(&'v mut V);
 
 /// Keeps what a visitor ended with.

@@ -301,12 +301,6 @@ fn call(function: &AggregateFunction, below: &mut Below<'_>) -> Result<Call> {
         [one] => Some(one),
         _ => return Err(refused(&format!("{name}() with several arguments"), "Give it one argument.")),
     };
-    if let Some(argument) = argument {
-        let data_type = argument.get_type(below.schema).map_err(from_datafusion)?;
-        if matches!(data_type, DataType::Interval(_) | DataType::Duration(_)) && matches!(kind, AggFunction::Sum | AggFunction::Avg) {
-            return Err(refused(&format!("{name}() over intervals"), "Use sum(extract(epoch FROM ...))."));
-        }
-    }
     let argument = argument.map(|a| below.add(if kind == AggFunction::Sum { narrowest(a, below.schema) } else { a })).transpose()?;
     let filter = params.filter.as_deref().map(|f| below.add(f)).transpose()?;
     // Repeated values change nothing in these.

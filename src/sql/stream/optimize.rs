@@ -1,6 +1,5 @@
 //! The logical rules that a stream plan takes: those that make plans smaller, none that assume a batch.
 
-use crate::bind::planner_options;
 use datafusion::common::alias::AliasGenerator;
 use datafusion::common::config::ConfigOptions;
 use datafusion::error::DataFusionError;
@@ -10,7 +9,6 @@ use datafusion::optimizer::eliminate_cross_join::EliminateCrossJoin;
 use datafusion::optimizer::eliminate_outer_join::EliminateOuterJoin;
 use datafusion::optimizer::extract_equijoin_predicate::ExtractEquijoinPredicate;
 use datafusion::optimizer::optimize_projections::OptimizeProjections;
-use datafusion::optimizer::push_down_filter::PushDownFilter;
 use datafusion::optimizer::replace_distinct_aggregate::ReplaceDistinctWithAggregate;
 use datafusion::optimizer::simplify_expressions::SimplifyExpressions;
 use datafusion::optimizer::{Optimizer, OptimizerConfig, OptimizerRule};
@@ -27,10 +25,12 @@ pub(crate) fn optimize(plan: LogicalPlan) -> Result<LogicalPlan, DataFusionError
         Arc::new(ExtractEquijoinPredicate::new()),
         Arc::new(EliminateCrossJoin::new()),
         Arc::new(EliminateOuterJoin::new()),
-        Arc::new(PushDownFilter::new()),
+        Arc::new(eddyline_expr::rules::FilterPushdown),
         Arc::new(OptimizeProjections::new()),
     ];
-    let config = StreamConfig { aliases: Arc::new(AliasGenerator::new()), options: planner_options().clone() };
+    let config = StreamConfig { aliases: Arc::new(AliasGenerator::new()), options: registry::session_state().config_options().clone() };
+    // Gives window frames and the limits of decorrelated subqueries their types, as the batch engine does.
+    let plan = datafusion::optimizer::Analyzer::new().execute_and_check(plan, &config.options, |_, _| {})?;
     guard_plan(Optimizer::with_rules(rules).optimize(plan, &config, |_, _| {})?)
 }
 

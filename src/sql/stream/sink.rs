@@ -4,11 +4,10 @@
 
 use super::fragment::{Builder, Job};
 use super::plan::{Dist, StreamPlan};
-use crate::bind::distinct::as_first_rows;
+use crate::bind::plans::first_rows;
 use crate::statement::NEW_RELATION;
 use arrow::datatypes::Schema;
-use datafusion::logical_expr::{Distinct, DistinctOn, Expr, LogicalPlan};
-use eddyline_expr::errors::from_datafusion;
+use datafusion::logical_expr::{Expr, LogicalPlan};
 use eddyline_protocol::plan::{SinkLog, SinkMode, SinkNode};
 use eddyline_protocol::{ConnectorSpec, NodeKind, Relation};
 use eddyline_types::{Error, Result, SqlState};
@@ -82,8 +81,7 @@ impl<'a> Target<'a> {
     pub(crate) fn one_row_per_key(&self, plan: LogicalPlan) -> Result<LogicalPlan> {
         let columns: Vec<Expr> = plan.schema().columns().into_iter().map(Expr::Column).collect();
         let on = self.key.iter().map(|c| columns[*c].clone()).collect();
-        let first = DistinctOn::try_new(on, columns, None, plan.into()).map_err(from_datafusion)?;
-        as_first_rows(LogicalPlan::Distinct(Distinct::On(first)), false).map_err(from_datafusion)
+        first_rows(plan, on, Vec::new(), datafusion::common::Column::new_unqualified("first"))
     }
 
     /// The job.

@@ -22,7 +22,7 @@ pub(crate) fn check_generated(binder: &Binder<'_>, relation: &Relation) -> Resul
     let base = DFSchema::try_from(relation.schema().as_ref().clone()).map_err(from_datafusion)?;
     for column in &relation.columns {
         let Some(text) = &column.generated else { continue };
-        let expr = binder.assigned(&parse_stored_expr(text)?, &base, column)?;
+        let expr = binder.standalone(&parse_stored_expr(text)?, &base, Some(column))?;
         lower::check(&expr)?;
         for used in expr.column_refs() {
             let refers = relation.columns.iter().find(|c| c.name == used.name).is_some_and(|c| c.generated.is_some());
@@ -94,7 +94,7 @@ fn stored_expr(text: &str, schema: &DFSchema, column: &eddyline_protocol::Column
         settings: &settings,
         system: &NoSystemTables,
     };
-    Binder::new(&parsed, &context, &[], true).assigned(&parse_stored_expr(text)?, schema, column)
+    Binder::new(&parsed, &context, &[], true).standalone(&parse_stored_expr(text)?, schema, Some(column))
 }
 
 /// The job of a table: what INSERT sends and what its connector reads, spread by the key, into the table.

@@ -9,8 +9,8 @@ use datafusion::common::{Column, JoinType, Result as DfResult};
 use datafusion::logical_expr::expr::{AggregateFunction, Sort as SortExpr};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{
-    Aggregate, BinaryExpr, Distinct, DistinctOn, Expr, Join, Limit, LogicalPlan, LogicalPlanBuilder, Operator, Projection, Sort, Union,
-    Values, Window, lit,
+    Aggregate, BinaryExpr, Distinct, Expr, Join, Limit, LogicalPlan, LogicalPlanBuilder, Operator, Projection, Sort, Union, Values, Window,
+    lit,
 };
 use eddyline_expr::registry;
 use eddyline_expr::walk::Walk;
@@ -93,7 +93,6 @@ impl Unnest {
                 let below = self.push(input, domain)?.with(input.schema().columns())?;
                 Ok(Pushed { plan: LogicalPlan::Distinct(Distinct::All(Arc::new(below.plan))), values: below.values })
             }
-            LogicalPlan::Distinct(Distinct::On(on)) => self.push_distinct_on(on, domain),
             // An order is of use to a LIMIT only.
             LogicalPlan::Sort(sort) if sort.fetch.is_none() => self.push(&sort.input, domain),
             LogicalPlan::Sort(sort) => {
@@ -148,21 +147,9 @@ impl Unnest {
                 let plan = LogicalPlanBuilder::from(below.plan).unnest_columns_with_options(columns, unnest.options.clone())?.build()?;
                 Ok(Pushed { plan, values: below.values })
             }
-            other => Err(unsupported(&format!("an outer reference in {}", other.display()))),
+            LogicalPlan::RecursiveQuery(_) => Err(unsupported("an outer reference in a recursive query")),
+            _ => Err(unsupported("an outer reference in this position")),
         }
-    }
-
-    fn push_distinct_on(&mut self, on: &DistinctOn, domain: &Domain) -> DfResult<Pushed> {
-        let below = self.push(&on.input, domain)?;
-        let place = |e: &Expr| domain.placed(e.clone(), &below.values);
-        let values = below.values.iter().cloned().map(Expr::Column);
-        let keys = on.on_expr.iter().map(place).collect::<DfResult<Vec<_>>>()?.into_iter().chain(values.clone()).collect();
-        let names = NamePreserver::new_for_projection();
-        let select = on.select_expr.iter().map(|e| Ok(names.save(e).restore(place(e)?))).collect::<DfResult<Vec<_>>>()?;
-        let sort =
-            on.sort_expr.as_ref().map(|s| s.iter().map(|s| Ok(SortExpr { expr: place(&s.expr)?, ..s.clone() })).collect::<DfResult<_>>());
-        let plan = DistinctOn::try_new(keys, select.into_iter().chain(values).collect(), sort.transpose()?, Arc::new(below.plan.clone()))?;
-        Ok(Pushed { plan: LogicalPlan::Distinct(Distinct::On(plan)), values: below.values })
     }
 
     fn push_limit(&mut self, limit: &Limit, domain: &Domain) -> DfResult<Pushed> {

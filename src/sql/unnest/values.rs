@@ -12,7 +12,7 @@ use datafusion::logical_expr::{
     Aggregate, BinaryExpr, Distinct, Expr, ExprSchemable, Limit, LogicalPlan, LogicalPlanBuilder, Operator, Projection, Subquery, lit,
 };
 use eddyline_expr::walk::Walk;
-use eddyline_expr::{intervals, registry, single};
+use eddyline_expr::{registry, single};
 use eddyline_types::{Error, SqlState};
 use std::sync::Arc;
 
@@ -57,10 +57,6 @@ impl Unnest {
                     let unknown = rows.not_unequal.map(|rows| self.any_row(rows, input)).transpose()?;
                     not(three_valued(found, unknown), e.negated)
                 }
-                Expr::InSubquery(s) => {
-                    let plan = self.plan(Arc::unwrap_or_clone(s.subquery.subquery))?;
-                    not(self.is_member(Membership { left: *s.expr, op: Operator::Eq, plan }, input)?, s.negated)
-                }
                 Expr::SetComparison(s) => {
                     let plan = self.plan(Arc::unwrap_or_clone(s.subquery.subquery))?;
                     let (op, negated) = quantified(s.op, &s.quantifier)?;
@@ -86,11 +82,6 @@ impl Unnest {
                 }
                 self.join(input, detached, Vec::new(), if negated { JoinType::LeftAnti } else { JoinType::LeftSemi })?;
                 Ok(None)
-            }
-            Expr::InSubquery(s) => {
-                let plan = self.plan(Arc::unwrap_or_clone(s.subquery.subquery))?;
-                let left = self.value(*s.expr, input)?;
-                self.membership(Membership { left, op: Operator::Eq, plan }, negated != s.negated, input)
             }
             Expr::SetComparison(s) => {
                 let plan = self.plan(Arc::unwrap_or_clone(s.subquery.subquery))?;
@@ -119,9 +110,7 @@ impl Unnest {
     /// The subquery's rows that compare as asked, as a join condition.
     fn matching(&mut self, of: &Membership, input: &Outer) -> DfResult<Detached> {
         let right = output(&of.plan)?;
-        let is_interval = matches!(right.get_type(of.plan.schema())?, arrow::datatypes::DataType::Interval(_));
-        let measured = |e: Expr| if is_interval { intervals::span(e) } else { e };
-        let (left, right) = (measured(from_inside(of.left.clone(), input.schema())?), measured(right));
+        let left = from_inside(of.left.clone(), input.schema())?;
         let predicate = Expr::BinaryExpr(BinaryExpr::new(Box::new(left), of.op, Box::new(right)));
         let plan = LogicalPlanBuilder::from(of.plan.clone()).filter(predicate)?.build()?;
         self.detach(plan, Vec::new(), input, false)
@@ -171,6 +160,9 @@ impl Unnest {
         if let Some((aggregate, value)) = over_aggregate(&plan, value.clone())? {
             return self.aggregated(aggregate, value, input);
         }
+        // The engine's `min` loses the NULLs in arrays and rows.
+        let nested = Some(value.get_type(plan.schema())?).filter(|ty| ty.is_nested());
+        let value = if nested.is_some() { crate::bind::pack(value) } else { value };
         let detached = self.detach(plan, Vec::new(), input, true)?;
         let keys = detached.keys().into_iter().map(Expr::Column).collect();
         let calls = vec![call_of("count", lit(1i64))?, call_of("min", value)?];
@@ -178,7 +170,11 @@ impl Unnest {
         let columns: Vec<Expr> = group.schema.columns().into_iter().rev().take(2).rev().map(Expr::Column).collect();
         let detached = Detached { plan: LogicalPlan::Aggregate(group), conditions: detached.conditions };
         let kind = if detached.conditions.is_empty() { JoinType::Inner } else { JoinType::Left };
-        Ok(single::function().call(self.join(input, detached, columns, kind)?))
+        let value = single::function().call(self.join(input, detached, columns, kind)?);
+        nested
+            .into_iter()
+            .try_fold(value, |packed, ty| crate::bind::unpack(packed, &ty))
+            .map_err(|e| DataFusionError::External(Box::new(e)))
     }
 
     /// A value computed from aggregates without GROUP BY: for outer rows without a group, from what they give for no input.

@@ -1,0 +1,77 @@
+//! PostgreSQL's order for the types that Arrow orders differently: intervals, `jsonb`, arrays and rows.
+//!
+//! Views keep these keys in their state, so the bytes are built on the stored key format and must not change.
+
+use crate::operators::time::span;
+use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, Decimal128Array, ListArray, StructArray, UInt32Array};
+use arrow::compute::take;
+use arrow::datatypes::{DataType, Field, IntervalMonthDayNanoType, IntervalUnit};
+use eddyline_types::json::{Json, order};
+use eddyline_types::sql_types::JSONB;
+use eddyline_types::{KeyCodec, KeyField, Result};
+use std::sync::Arc;
+
+/// Whether values of a type compare by a key rather than directly.
+pub fn needs_key(data_type: &DataType) -> bool {
+    matches!(data_type, DataType::Interval(_) | DataType::List(_) | DataType::Struct(_)) || *data_type == JSONB
+}
+
+/// Values that Arrow's kernels compare as PostgreSQL compares the given ones.
+pub(crate) fn comparable(values: ArrayRef) -> Result<ArrayRef> {
+    Ok(if needs_key(values.data_type()) { Arc::new(sort_keys(&values)?) } else { values })
+}
+
+fn with_ordered_leaves(values: &ArrayRef) -> Result<ArrayRef> {
+    let field = |values: &ArrayRef| Arc::new(Field::new_list_field(values.data_type().clone(), true));
+    Ok(match values.data_type() {
+        DataType::Interval(IntervalUnit::MonthDayNano) => {
+            Arc::new(values.as_primitive::<IntervalMonthDayNanoType>().iter().map(|value| value.map(span)).collect::<Decimal128Array>())
+        }
+        DataType::List(_) => {
+            let (_, offsets, elements, nulls) = values.as_list::<i32>().clone().into_parts();
+            let elements = with_ordered_leaves(&elements)?;
+            Arc::new(ListArray::try_new(field(&elements), offsets, elements, nulls)?)
+        }
+        DataType::Struct(_) => {
+            let columns = values.as_struct().columns().iter().map(with_ordered_leaves).collect::<Result<Vec<_>>>()?;
+            Arc::new(StructArray::try_new(columns.iter().map(field).collect(), columns, values.nulls().cloned())?)
+        }
+        other if *other == JSONB => {
+            Arc::new(values.as_binary::<i64>().iter().map(|value| value.map(|v| order::sort_key(Json(v)))).collect::<BinaryArray>())
+        }
+        _ => values.clone(),
+    })
+}
+
+fn codec(data_type: &DataType) -> Result<KeyCodec> {
+    KeyCodec::new(vec![KeyField::ascending(data_type.clone())])
+}
+
+fn encode(values: &ArrayRef) -> Result<BinaryArray> {
+    codec(values.data_type())?.encode(std::slice::from_ref(values), values.len())
+}
+
+/// Bytes that order as the values do; NULL for NULL. NULLs inside a value are equal and sort last.
+pub(crate) fn sort_keys(values: &ArrayRef) -> Result<BinaryArray> {
+    let (offsets, bytes, _) = encode(&with_ordered_leaves(values)?)?.into_parts();
+    Ok(BinaryArray::try_new(offsets, bytes, values.logical_nulls())?)
+}
+
+/// The sort key, the value, and the length of the key: `min` and `max` of these bytes lead back to a value.
+pub(crate) fn pack(values: &ArrayRef) -> Result<ArrayRef> {
+    let (keys, values) = (sort_keys(values)?, encode(values)?);
+    let packed = keys.iter().zip(&values).map(|(key, value)| Some([key?, value?, &(key?.len() as u32).to_be_bytes()].concat()));
+    Ok(Arc::new(packed.collect::<BinaryArray>()))
+}
+
+/// The inverse of [`pack`].
+pub(crate) fn unpack(packed: &BinaryArray, data_type: &DataType) -> Result<ArrayRef> {
+    let mut values: Vec<&[u8]> = Vec::new();
+    let positions = packed.iter().map(|bytes| {
+        let (bytes, key_length) = bytes?.split_last_chunk()?;
+        values.push(bytes.get(u32::from_be_bytes(*key_length) as usize..)?);
+        Some(values.len() as u32 - 1)
+    });
+    let positions: UInt32Array = positions.collect();
+    Ok(take(&codec(data_type)?.decode(&BinaryArray::from(values))?[0], &positions, None)?)
+}

@@ -1,0 +1,451 @@
+//! CREATE SOURCE, TABLE, VIEW, MATERIALIZED VIEW, SINK.
+
+use super::temporary::is_temporary;
+use super::{objects, sequences};
+use crate::bind::names::{Qualified, SYSTEM_SCHEMAS};
+use crate::bind::{Binder, Planned, dml, types};
+use crate::parse::{ColumnTree, CreateTree, CreateViewTree, Tree};
+use crate::statement::{Bound, CreateRelation, NEW_RELATION, ROW_ID};
+use crate::stream;
+use arrow::datatypes::{DataType, Field};
+use eddyline_protocol::rights::{Object, Right};
+use eddyline_protocol::{ColumnDef, ConnectorSpec, FragmentGraph, Relation, RelationKind};
+use eddyline_types::{Error, Result, SqlState};
+use sqlparser::ast::{ObjectName, Query, Spanned};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// Columns that a relation may have.
+pub(crate) const MAX_COLUMNS: usize = 1600;
+
+/// Connectors of sinks; what they need is checked by whoever opens them.
+const SINKS: [&str; 3] = ["blackhole", "http", "kafka"];
+
+/// Where a new relation goes, or the one that is there already.
+enum Place {
+    Free(Qualified),
+    Taken(Arc<Relation>),
+}
+
+impl Binder<'_> {
+    fn place(&self, name: &ObjectName, if_not_exists: bool) -> Result<Place> {
+        let at = |e: Error| e.with_position(self.parsed.positions.of_location(name.span().start));
+        let mut qualified = self.qualified(name)?;
+        let schema = match &qualified.schema {
+            Some(schema) => self.schema_named(schema).to_owned(),
+            None => match self.context.search_path.iter().find(|s| self.schema_exists(s) && !is_temporary(s)) {
+                Some(schema) => schema.clone(),
+                None => return Err(Error::user(SqlState::INVALID_SCHEMA_NAME, "no schema has been selected to create in")),
+            },
+        };
+        if SYSTEM_SCHEMAS.contains(&schema.as_str()) {
+            return Err(at(Error::user(
+                SqlState::INSUFFICIENT_PRIVILEGE,
+                format!("permission denied to create \"{schema}.{}\"", qualified.name),
+            )
+            .with_detail("System catalog modifications are not allowed.")));
+        }
+        if !self.schema_exists(&schema) {
+            return Err(at(Error::user(SqlState::INVALID_SCHEMA_NAME, format!("schema \"{schema}\" does not exist"))));
+        }
+        self.allow(Right::Create, &Object::Schema(schema.clone())).map_err(at)?;
+        if let Some(existing) = self.context.catalog.find_any(&schema, &qualified.name) {
+            if if_not_exists {
+                return Ok(Place::Taken(existing.clone()));
+            }
+            return Err(at(Error::user(SqlState::DUPLICATE_TABLE, format!("relation \"{}\" already exists", qualified.name))));
+        }
+        qualified.schema = Some(schema);
+        Ok(Place::Free(qualified))
+    }
+
+    fn new_relation(&self, place: Qualified, kind: RelationKind) -> Relation {
+        Relation {
+            id: NEW_RELATION,
+            schema_name: place.schema.unwrap_or_default(),
+            name: place.name,
+            kind,
+            columns: Vec::new(),
+            key: Vec::new(),
+            append_only: false,
+            spec: None,
+            definition: super::secrets::definition(kind, &self.text_with_zone()),
+            query: None,
+            depends_on: Vec::new(),
+            table: None,
+            owner: self.context.user.to_string(),
+            created_ms: 0,
+            sequence: None,
+            function: None,
+            index: None,
+            subscription: None,
+            needs_migration: false,
+        }
+    }
+
+    /// A relation that is only entered into the catalog; or what to answer if its name is taken and IF NOT EXISTS was said.
+    pub(crate) fn new_named(
+        &self,
+        name: &ObjectName,
+        kind: RelationKind,
+        if_not_exists: bool,
+    ) -> Result<std::result::Result<Relation, Bound>> {
+        Ok(match self.place(name, if_not_exists)? {
+            Place::Free(place) => Ok(self.new_relation(place, kind)),
+            Place::Taken(existing) => Err(taken(&existing)),
+        })
+    }
+
+    fn depends_on(&self) -> Vec<eddyline_types::ObjectId> {
+        self.reads.borrow().iter().copied().collect()
+    }
+}
+
+fn taken(existing: &Relation) -> Bound {
+    Bound::CreateRelation(Box::new(CreateRelation {
+        relation: existing.clone(),
+        graph: None,
+        exists: true,
+        if_not_exists: true,
+        notices: Vec::new(),
+        sequences: Vec::new(),
+    }))
+}
+
+fn created(relation: Relation, graph: Option<FragmentGraph>, if_not_exists: bool, notices: Vec<String>) -> Bound {
+    Bound::CreateRelation(Box::new(CreateRelation { relation, graph, exists: false, if_not_exists, notices, sequences: Vec::new() }))
+}
+
+/// CREATE SOURCE, TABLE, SINK.
+pub(crate) fn bind_relation(binder: &Binder<'_>, tree: &CreateTree) -> Result<Bound> {
+    let place = match binder.place(&tree.name, tree.if_not_exists)? {
+        Place::Taken(existing) => return Ok(taken(&existing)),
+        Place::Free(place) => place,
+    };
+    if let Some((before, after)) = &tree.without_columns {
+        let options = objects::with_connection(binder, &tree.options)?;
+        let (encode, encode_options) = (tree.encode.clone(), tree.encode_options.clone());
+        let spec = ConnectorSpec { options, encode, encode_options, ..ConnectorSpec::default() };
+        return Ok(Bound::FindColumns { spec: Box::new(spec), before: before.clone(), after: after.clone() });
+    }
+    let relation = binder.new_relation(place, tree.kind);
+    match tree.kind {
+        RelationKind::Source => bind_source(binder, tree, relation),
+        RelationKind::Table => bind_table(binder, tree, relation),
+        _ => bind_sink(binder, tree, relation),
+    }
+}
+
+fn bind_source(binder: &Binder<'_>, tree: &CreateTree, mut relation: Relation) -> Result<Bound> {
+    if let Some(key) = tree.primary_key.first() {
+        return Err(Error::unsupported("PRIMARY KEY on a source is not supported: a source keeps no rows")
+            .with_hint("Use CREATE TABLE with the same connector; then a new row replaces an older one with its key.")
+            .with_position(key.position));
+    }
+    if let Some(column) = tree.columns.iter().find(|c| c.numbered.is_some()) {
+        return Err(
+            Error::unsupported("a source has no numbers of its own: its connector gives all values").with_position(column.name.position)
+        );
+    }
+    relation.columns = columns(binder, tree)?;
+    if relation.columns.is_empty() {
+        return Err(Error::user(SqlState::INVALID_TABLE_DEFINITION, format!("source \"{}\" needs columns", relation.name)));
+    }
+    relation.spec = Some(spec(binder, tree, &relation)?.ok_or_else(|| {
+        Error::user(SqlState::INVALID_PARAMETER_VALUE, "a source needs a connector")
+            .with_hint("Add WITH (connector = 'datagen' | 'nexmark' | 'file', ...), or use CREATE TABLE.")
+    })?);
+    if relation.spec.as_ref().is_some_and(|s| s.connector == "webhook") {
+        return Err(
+            Error::user(SqlState::WRONG_OBJECT_TYPE, "a source keeps no rows, and webhooks come once").with_hint("Use CREATE TABLE.")
+        );
+    }
+    relation.append_only = true;
+    stream::table::check_generated(binder, &relation)?;
+    Ok(created(relation, None, tree.if_not_exists, Vec::new()))
+}
+
+fn bind_table(binder: &Binder<'_>, tree: &CreateTree, mut relation: Relation) -> Result<Bound> {
+    relation.columns = columns(binder, tree)?;
+    let sequences = sequences::of_columns(binder, tree, &mut relation)?;
+    relation.append_only = tree.append_only;
+    for key in &tree.primary_key {
+        let Some(position) = relation.columns.iter().position(|c| c.name == key.name) else {
+            return Err(Error::user(SqlState::UNDEFINED_COLUMN, format!("column \"{}\" named in key does not exist", key.name))
+                .with_position(key.position));
+        };
+        if relation.key.contains(&position) {
+            return Err(Error::user(
+                SqlState::DUPLICATE_COLUMN,
+                format!("column \"{}\" appears twice in primary key constraint", key.name),
+            )
+            .with_position(key.position));
+        }
+        if !is_key_type(&relation.columns[position].data_type) {
+            return Err(
+                Error::unsupported(format!("column \"{}\" has a type that cannot be in a key", key.name)).with_position(key.position)
+            );
+        }
+        relation.columns[position].nullable = false;
+        relation.key.push(position);
+    }
+    relation.spec = spec(binder, tree, &relation)?;
+    if relation.key.is_empty() {
+        let mut row_id = ColumnDef::new(ROW_ID, DataType::Int64);
+        row_id.nullable = false;
+        row_id.hidden = true;
+        relation.key = vec![relation.columns.len()];
+        relation.columns.push(row_id);
+    } else if relation.append_only {
+        return Err(Error::unsupported("APPEND ONLY with a PRIMARY KEY is not supported: a row with an existing key would replace it")
+            .with_hint("Leave one of them out."));
+    }
+    stream::table::check_generated(binder, &relation)?;
+    let graph = stream::table::plan_table(binder, &relation)?;
+    relation.table = Some(stream::MAIN_TABLE);
+    let mut bound = created(relation, Some(graph), tree.if_not_exists, Vec::new());
+    if let Bound::CreateRelation(create) = &mut bound {
+        create.sequences = sequences;
+    }
+    Ok(bound)
+}
+
+/// For EXPLAIN: the plan of the statement's query.
+pub(crate) fn stream_job(binder: &Binder<'_>) -> Result<Option<stream::StreamJob>> {
+    match &binder.parsed.tree {
+        Tree::CreateView(tree) if tree.materialized => {
+            if let Place::Free(place) = binder.place(&tree.name, false)? {
+                let relation = binder.new_relation(place, RelationKind::MaterializedView);
+                let planned = view_planned(binder, tree)?;
+                return stream::plan_query(binder, planned, &relation).map(Some);
+            }
+        }
+        Tree::Create(tree) if tree.kind == RelationKind::Sink => {
+            if let Place::Free(place) = binder.place(&tree.name, false)? {
+                let mut relation = binder.new_relation(place, RelationKind::Sink);
+                let planned = sink_planned(binder, tree, &mut relation)?;
+                return stream::plan_query(binder, planned, &relation).map(Some);
+            }
+        }
+        _ => {}
+    }
+    Ok(None)
+}
+
+fn bind_sink(binder: &Binder<'_>, tree: &CreateTree, mut relation: Relation) -> Result<Bound> {
+    let planned = sink_planned(binder, tree, &mut relation)?;
+    let stream = stream::plan_query(binder, planned, &relation)?;
+    relation.depends_on = binder.depends_on();
+    Ok(created(relation, Some(stream.graph), tree.if_not_exists, stream.notices))
+}
+
+fn sink_planned(binder: &Binder<'_>, tree: &CreateTree, relation: &mut Relation) -> Result<Planned> {
+    let options = objects::with_connection(binder, &tree.options)?;
+    let connector = options.get("connector").cloned().ok_or_else(|| {
+        Error::user(SqlState::INVALID_PARAMETER_VALUE, "a sink needs a connector")
+            .with_hint("Add WITH (connector = 'kafka' | 'blackhole', ...).")
+    })?;
+    if !SINKS.contains(&connector.as_str()) {
+        return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("connector \"{connector}\" cannot be a sink"))
+            .with_hint(format!("Known connectors of sinks: {}.", SINKS.join(", "))));
+    }
+    let planned = match (&tree.from, &tree.query) {
+        (Some(from), None) => {
+            binder.relation(from)?;
+            let text = format!("SELECT * FROM {from}");
+            relation.query = Some(text.clone());
+            let parsed = crate::parse::parse(&text)?.pop().ok_or_else(|| Error::internal("an empty query"))?;
+            match &parsed.tree {
+                crate::parse::Tree::Sql(s) => match s.as_ref() {
+                    sqlparser::ast::Statement::Query(query) => view_query(binder, query)?,
+                    _ => return Err(Error::internal("a query was expected")),
+                },
+                _ => return Err(Error::internal("a query was expected")),
+            }
+        }
+        (None, Some((query, text))) => {
+            relation.query = Some(text.clone());
+            view_query(binder, query)?
+        }
+        _ => return Err(Error::user(SqlState::SYNTAX_ERROR, "CREATE SINK needs FROM relation or AS query")),
+    };
+    relation.columns = query_columns(&planned);
+    relation.spec = Some(ConnectorSpec {
+        connector,
+        options,
+        format: tree.format.clone(),
+        encode: tree.encode.clone(),
+        encode_options: tree.encode_options.clone(),
+        columns: relation.columns.clone(),
+        key: Vec::new(),
+    });
+    Ok(planned)
+}
+
+/// The columns of a query's result.
+fn query_columns(planned: &Planned) -> Vec<ColumnDef> {
+    let column = |f: &Arc<Field>| ColumnDef { nullable: f.is_nullable(), ..ColumnDef::new(f.name(), f.data_type().clone()) };
+    planned.output().fields().iter().map(column).collect()
+}
+
+/// Plans the query of a view or sink.
+fn view_query(binder: &Binder<'_>, query: &Query) -> Result<Planned> {
+    let zone = binder.parsed.tree.zone_option().map_or(Ok(binder.zone.clone()), super::zones::label)?;
+    let inner = Binder { zone, ..Binder::new(binder.parsed, &binder.context, &[], true) };
+    let planned = inner.plan_query(query)?;
+    if !planned.parameters.is_empty() {
+        return Err(
+            Error::user(SqlState::UNDEFINED_PARAMETER, "there is no parameter $1").with_detail("Views and sinks take no parameters.")
+        );
+    }
+    binder.reads.borrow_mut().extend(inner.reads.borrow().iter().copied());
+    Ok(planned)
+}
+
+/// CREATE VIEW, CREATE MATERIALIZED VIEW.
+pub(crate) fn bind_view(binder: &Binder<'_>, tree: &CreateViewTree) -> Result<Bound> {
+    if tree.or_replace
+        && let Ok(existing) = binder.relation(&tree.name)
+    {
+        return super::replace::bind_replace(binder, tree, &existing);
+    }
+    let place = match binder.place(&tree.name, tree.if_not_exists)? {
+        Place::Taken(existing) => return Ok(taken(&existing)),
+        Place::Free(place) => place,
+    };
+    let kind = if tree.materialized { RelationKind::MaterializedView } else { RelationKind::View };
+    let mut relation = binder.new_relation(place, kind);
+    let planned = view_planned(binder, tree)?;
+    relation.query = Some(tree.query_text.clone());
+    if !tree.materialized {
+        relation.columns = query_columns(&planned);
+        relation.depends_on = binder.depends_on();
+        return Ok(created(relation, None, tree.if_not_exists, Vec::new()));
+    }
+    let stream = stream::plan_query(binder, planned, &relation)?;
+    relation.columns = stream.columns;
+    relation.key = stream.key;
+    relation.append_only = stream.append_only;
+    relation.table = Some(stream::MAIN_TABLE);
+    relation.depends_on = binder.depends_on();
+    Ok(created(relation, Some(stream.graph), tree.if_not_exists, stream.notices))
+}
+
+/// As in Postgres, a view that is replaced keeps its columns and may get more.
+pub(crate) fn check_kept_columns(binder: &Binder<'_>, tree: &CreateViewTree, existing: &Relation) -> Result<()> {
+    let new = query_columns(&view_planned(binder, tree)?);
+    // An earlier release may have given the same query other types.
+    let inner = Binder::new(binder.parsed, &binder.context, &[], true);
+    let today = inner.infer(|binder| binder.view(existing)).map(|(rows, _)| rows.columns).unwrap_or_default();
+    for (position, old) in existing.columns.iter().enumerate() {
+        let problem = match new.get(position) {
+            None => "cannot drop columns from view".to_owned(),
+            Some(new) if new.name != old.name => format!("cannot change name of view column \"{}\" to \"{}\"", old.name, new.name),
+            Some(new) if new.data_type != old.data_type && today.get(position).is_none_or(|old| old.ty != new.data_type) => {
+                format!("cannot change data type of view column \"{}\"", old.name)
+            }
+            Some(_) => continue,
+        };
+        return Err(Error::user(SqlState::INVALID_TABLE_DEFINITION, problem).with_hint("Drop the view first, then create it."));
+    }
+    Ok(())
+}
+
+/// Plans the query of a view; its columns get the names given.
+fn view_planned(binder: &Binder<'_>, tree: &CreateViewTree) -> Result<Planned> {
+    let mut planned = view_query(binder, &tree.query)?;
+    if tree.columns.len() > planned.names.len() {
+        return Err(Error::user(SqlState::INVALID_TABLE_DEFINITION, "CREATE VIEW specifies more column names than columns"));
+    }
+    for (name, given) in planned.names.iter_mut().zip(&tree.columns) {
+        *name = given.name.clone();
+    }
+    let mut seen = BTreeSet::new();
+    for name in &planned.names {
+        if !seen.insert(name) {
+            return Err(Error::user(SqlState::DUPLICATE_COLUMN, format!("column \"{name}\" specified more than once"))
+                .with_hint("Give the columns of the query different names with AS."));
+        }
+    }
+    Ok(planned)
+}
+
+fn columns(binder: &Binder<'_>, tree: &CreateTree) -> Result<Vec<ColumnDef>> {
+    if tree.columns.len() > MAX_COLUMNS {
+        return Err(Error::user(SqlState::LIMIT_EXCEEDED, format!("tables can have at most {MAX_COLUMNS} columns")));
+    }
+    let mut seen = BTreeSet::new();
+    let mut columns = Vec::new();
+    for column in &tree.columns {
+        let at = |e: Error| e.with_position(column.name.position);
+        if !seen.insert(&column.name.name) {
+            return Err(at(Error::user(SqlState::DUPLICATE_COLUMN, format!("column \"{}\" specified more than once", column.name.name))));
+        }
+        columns.push(self::column(binder, column).map_err(at)?);
+    }
+    Ok(columns)
+}
+
+/// The system's own name is not for users.
+pub(crate) fn check_column_name(name: &str) -> Result<()> {
+    if name == ROW_ID {
+        return Err(Error::user(SqlState::INVALID_TABLE_DEFINITION, format!("column name \"{ROW_ID}\" is reserved")));
+    }
+    Ok(())
+}
+
+/// One column as it is defined.
+pub(crate) fn column(binder: &Binder<'_>, tree: &ColumnTree) -> Result<ColumnDef> {
+    check_column_name(&tree.name.name)?;
+    let mut column = ColumnDef::new(&tree.name.name, types::arrow_type(&tree.data_type)?);
+    column.nullable = !tree.not_null;
+    column.length = types::text_length(&tree.data_type)?;
+    if let Some(default) = &tree.default {
+        if tree.generated.is_some() {
+            let message = format!("both default and generation expression specified for column \"{}\"", tree.name.name);
+            return Err(Error::user(SqlState::SYNTAX_ERROR, message));
+        }
+        dml::default_expr(binder, default, &column)?;
+        column.default = Some(default.to_string());
+    }
+    column.generated = tree.generated.as_ref().map(ToString::to_string);
+    Ok(column)
+}
+
+/// The connector of a source or table; `None`: a table without one.
+fn spec(binder: &Binder<'_>, tree: &CreateTree, relation: &Relation) -> Result<Option<ConnectorSpec>> {
+    let options = objects::with_connection(binder, &tree.options)?;
+    objects::check_secrets(binder, &tree.encode_options)?;
+    let Some(connector) = options.get("connector") else {
+        if !tree.format.is_empty() {
+            return Err(
+                Error::user(SqlState::INVALID_PARAMETER_VALUE, "FORMAT without a connector").with_hint("Add WITH (connector = '...').")
+            );
+        }
+        return Ok(None);
+    };
+    let columns: Vec<ColumnDef> = relation.columns.iter().filter(|c| !c.hidden && c.generated.is_none()).cloned().collect();
+    let format = if tree.format.is_empty() { "plain".to_string() } else { tree.format.clone() };
+    let place = |k: &usize| columns.iter().position(|c| c.name == relation.columns[*k].name);
+    let key: Option<Vec<usize>> = relation.key.iter().map(place).collect();
+    let key = key.unwrap_or_default();
+    if format != "plain" && key.is_empty() {
+        let message =
+            format!("FORMAT {} changes rows and needs a table with a PRIMARY KEY of columns that are read", format.to_uppercase());
+        return Err(Error::user(SqlState::INVALID_TABLE_DEFINITION, message)
+            .with_hint("Use CREATE TABLE name (..., PRIMARY KEY (column)) WITH (...)."));
+    }
+    Ok(Some(ConnectorSpec {
+        connector: connector.to_lowercase(),
+        options,
+        format,
+        encode: tree.encode.clone(),
+        encode_options: tree.encode_options.clone(),
+        columns,
+        key,
+    }))
+}
+
+pub(crate) fn is_key_type(data_type: &DataType) -> bool {
+    !matches!(data_type, DataType::Map(..) | DataType::Struct(_) | DataType::List(_) | DataType::LargeList(_) | DataType::Null)
+}

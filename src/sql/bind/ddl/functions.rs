@@ -1,0 +1,233 @@
+//! CREATE and DROP FUNCTION .. LANGUAGE SQL, and which function a call means.
+
+use super::drop;
+use crate::bind::Binder;
+use crate::bind::expr::{Typed, null};
+use crate::bind::names::quoted;
+use crate::bind::query::scope::FromItem;
+use crate::parse::{Tree, fold, parse};
+use crate::statement::{Bound, CreateRelation};
+use eddyline_expr::assignment::is_assignable;
+use eddyline_expr::{pg_types, registry};
+use eddyline_protocol::function::{Argument, Function, Returns};
+use eddyline_protocol::rights::{Object, Right};
+use eddyline_protocol::{Relation, RelationKind};
+use eddyline_types::{Error, Result, SqlState};
+use sqlparser::ast::{self, Expr, Ident, ObjectName, Query, Statement};
+use std::sync::Arc;
+
+fn wrong(message: impl Into<String>) -> Error {
+    Error::user(SqlState::INVALID_FUNCTION_DEFINITION, message)
+}
+
+/// `total(integer, text)`.
+fn signature(name: &str, arguments: &[Argument]) -> String {
+    let types: Vec<String> = arguments.iter().map(|a| pg_types::name(&a.data_type)).collect();
+    format!("{name}({})", types.join(", "))
+}
+
+pub(crate) fn bind_create(binder: &Binder<'_>, create: &ast::CreateFunction) -> Result<Bound> {
+    let name = binder.qualified(&create.name)?.name;
+    let function = defined(name, create)?;
+    let mut place = create.name.clone();
+    place.0.pop();
+    place.0.push(ast::ObjectNamePart::Identifier(Ident::with_quote('"', signature(&function.name, &function.arguments))));
+    let existing = binder.relation(&place).ok().filter(|r| r.function.is_some());
+    let planned = checked(binder, &function)?;
+    if let Some(existing) = &existing
+        && create.or_replace
+    {
+        let again = super::steps::without_replace(&binder.parsed.text)?;
+        let drop = format!("DROP FUNCTION {}.{}", quoted(&existing.schema_name), of_signature(&existing.name, &function.name));
+        return Ok(Bound::InSteps { statements: vec![drop, again], undo: None, tag: "CREATE FUNCTION" });
+    }
+    let mut relation = match binder.new_named(&place, RelationKind::Function, false) {
+        Ok(Ok(relation)) => relation,
+        Ok(Err(bound)) => return Ok(bound),
+        Err(e) if e.sqlstate() == SqlState::DUPLICATE_TABLE => {
+            let message = format!("function \"{}\" already exists with same argument types", function.name);
+            return Err(Error::user(SqlState::DUPLICATE_FUNCTION, message));
+        }
+        Err(e) => return Err(e),
+    };
+    let counts = |f: &Function| (0..=f.arguments.len()).filter(|n| f.takes(*n)).collect::<Vec<_>>();
+    let is_like = |r: &&Arc<Relation>| {
+        let other = r.function.as_ref().filter(|f| f.name == function.name && r.schema_name == relation.schema_name);
+        other.is_some_and(|f| counts(f).iter().any(|n| function.takes(*n)))
+    };
+    if let Some(like) = binder.context.catalog.relations.values().find(is_like) {
+        let message = format!("{} takes as many arguments; functions of one name are told apart by their number", like.name);
+        return Err(Error::unsupported(message).with_hint("Give it another name."));
+    }
+    if planned.iter().any(|id| binder.context.catalog.relations.get(id).is_some_and(|r| r.is_temporary())) {
+        return Err(Error::unsupported("functions must not use temporary tables"));
+    }
+    relation.depends_on = planned;
+    relation.function = Some(function);
+    let create = CreateRelation { relation, graph: None, exists: false, if_not_exists: false, notices: Vec::new(), sequences: Vec::new() };
+    Ok(Bound::CreateRelation(Box::new(create)))
+}
+
+/// A signature as SQL, with the name in quotes.
+fn of_signature(signature: &str, name: &str) -> String {
+    format!("{}{}", quoted(name), signature.strip_prefix(name).unwrap_or_default())
+}
+
+/// What CREATE FUNCTION says.
+fn defined(name: String, create: &ast::CreateFunction) -> Result<Function> {
+    let is_return = matches!(create.function_body, Some(ast::CreateFunctionBody::Return(_)));
+    match &create.language {
+        Some(language) if language.value.eq_ignore_ascii_case("sql") => {}
+        None if is_return => {}
+        None => return Err(wrong("no language specified")),
+        Some(language) => {
+            return Err(
+                Error::unsupported(format!("functions in language {} are not supported", language.value)).with_hint("Use LANGUAGE SQL.")
+            );
+        }
+    }
+    if create.temporary || !create.set_params.is_empty() {
+        return Err(Error::unsupported("temporary functions, and functions with settings of their own, are not supported"));
+    }
+    let mut arguments = Vec::new();
+    for argument in create.args.iter().flatten() {
+        if matches!(argument.mode, Some(ast::ArgMode::Out | ast::ArgMode::InOut)) {
+            return Err(Error::unsupported("OUT arguments are not supported").with_hint("Use RETURNS TABLE (column type, ...)."));
+        }
+        let data_type = crate::bind::types::arrow_type(&argument.data_type)?;
+        if argument.default_expr.is_none() && arguments.last().is_some_and(|a: &Argument| a.default.is_some()) {
+            return Err(wrong("input parameters after one with a default value must also have defaults"));
+        }
+        let argument_name = argument.name.as_ref().map(|n| fold(&n.value, n.quote_style.is_some()));
+        if argument_name.is_some() && arguments.iter().any(|a| a.name == argument_name) {
+            return Err(wrong(format!("parameter name \"{}\" used more than once", argument_name.unwrap_or_default())));
+        }
+        let default = argument.default_expr.as_ref().map(ToString::to_string);
+        arguments.push(Argument { name: argument_name, data_type, default });
+    }
+    let returns = match &create.return_type {
+        None => return Err(wrong("function result type must be specified")),
+        Some(ast::FunctionReturnType::DataType(ast::DataType::Table(Some(columns)))) => {
+            let column =
+                |c: &ast::ColumnDef| Ok((fold(&c.name.value, c.name.quote_style.is_some()), crate::bind::types::arrow_type(&c.data_type)?));
+            Returns::Rows(columns.iter().map(column).collect::<Result<_>>()?)
+        }
+        Some(ast::FunctionReturnType::DataType(of)) => Returns::Value(crate::bind::types::arrow_type(of)?),
+        Some(ast::FunctionReturnType::SetOf(of)) => Returns::Rows(vec![(name.clone(), crate::bind::types::arrow_type(of)?)]),
+    };
+    let body = match &create.function_body {
+        Some(ast::CreateFunctionBody::Return(expr)) => format!("SELECT {expr}"),
+        Some(ast::CreateFunctionBody::AsBeforeOptions { body: Expr::Value(text), link_symbol: None }) => match &text.value {
+            ast::Value::SingleQuotedString(text) => text.clone(),
+            ast::Value::DollarQuotedString(text) => text.value.clone(),
+            _ => return Err(wrong("the body of a function is a text")),
+        },
+        _ => return Err(wrong("no function body specified")),
+    };
+    let strict =
+        matches!(create.called_on_null, Some(ast::FunctionCalledOnNull::Strict | ast::FunctionCalledOnNull::ReturnsNullOnNullInput));
+    let function = Function { name, arguments, returns, body, strict };
+    body_of(&function)?;
+    Ok(function)
+}
+
+/// Plans a function by itself: its result must be what it says. Gives what it reads.
+fn checked(binder: &Binder<'_>, function: &Function) -> Result<Vec<eddyline_types::ObjectId>> {
+    let inner = Binder::new(binder.parsed, &binder.context, &[], false);
+    let any = function.arguments.iter().map(|a| Ok(Typed::new(null(&a.data_type)?, a.data_type.clone())));
+    let any = any.collect::<Result<Vec<_>>>()?;
+    let declared = match &function.returns {
+        Returns::Value(of) => vec![of],
+        Returns::Rows(columns) => columns.iter().map(|(_, of)| of).collect(),
+    };
+    let body = inner.infer(|binder| {
+        binder.enter(&FromItem::one_row(), "FROM");
+        binder.function_body(function, any.clone())
+    });
+    let given = body.map_err(|e| e.context(format!("in function \"{}\"", function.name)))?.0.columns;
+    let mismatch = |detail: String| {
+        let of = if let [one] = declared.as_slice() { pg_types::name(one) } else { "record".into() };
+        wrong(format!("return type mismatch in function declared to return {of}")).with_detail(detail)
+    };
+    if given.len() != declared.len() {
+        return Err(mismatch(format!("Final statement returns {} columns, not {}.", given.len(), declared.len())));
+    }
+    for (field, wanted) in given.iter().zip(&declared) {
+        if !is_assignable(&field.as_written().ty, wanted, false) {
+            return Err(mismatch(format!("Actual return type is {}.", pg_types::name(&field.ty))));
+        }
+    }
+    let is_index = |id: &eddyline_types::ObjectId| binder.context.catalog.relations.get(id).is_some_and(|r| r.index.is_some());
+    let reads = inner.reads.borrow().iter().copied().filter(|id| !is_index(id)).collect();
+    Ok(reads)
+}
+
+/// Whether what a function reads is still there.
+pub(crate) fn works(binder: &Binder<'_>, function: &Function) -> bool {
+    checked(binder, function).is_ok()
+}
+
+/// The function of a name, and of these types if they were said.
+pub(crate) fn named(binder: &Binder<'_>, name: &ObjectName, types: Option<&[ast::DataType]>) -> Result<Arc<Relation>> {
+    let qualified = binder.qualified(name)?;
+    let types = types.map(|types| types.iter().map(crate::bind::types::arrow_type).collect::<Result<Vec<_>>>()).transpose()?;
+    let has_types = |f: &Function| types.as_ref().is_none_or(|types| f.arguments.iter().map(|a| &a.data_type).eq(types));
+    let found: Vec<&Arc<Relation>> =
+        binder.functions(qualified.schema.as_deref(), &qualified.name).filter(|(_, f)| has_types(f)).map(|(r, _)| r).collect();
+    let shown = match &types {
+        Some(types) => format!("{}({})", qualified.name, types.iter().map(pg_types::name).collect::<Vec<_>>().join(", ")),
+        None => qualified.name.clone(),
+    };
+    match found.as_slice() {
+        [one] => Ok(Arc::clone(one)),
+        [] => Err(Error::user(SqlState::UNDEFINED_FUNCTION, format!("function {shown} does not exist"))),
+        _ => Err(Error::user(SqlState::AMBIGUOUS_FUNCTION, format!("function name \"{shown}\" is not unique"))
+            .with_hint("Specify the argument list to select the function unambiguously.")),
+    }
+}
+
+pub(crate) fn bind_drop(binder: &Binder<'_>, tree: &ast::DropFunction) -> Result<Bound> {
+    let (mut named, mut notices) = (Vec::new(), Vec::new());
+    for description in &tree.func_desc {
+        let types: Option<Vec<ast::DataType>> = description.args.as_ref().map(|args| args.iter().map(|a| a.data_type.clone()).collect());
+        match self::named(binder, &description.name, types.as_deref()) {
+            Err(e) if tree.if_exists && e.sqlstate() == SqlState::UNDEFINED_FUNCTION => notices.push(format!("{}, skipping", e.message())),
+            found => named.push(found?),
+        }
+    }
+    drop::with_dependents(binder, RelationKind::Function, &named, notices, matches!(tree.drop_behavior, Some(ast::DropBehavior::Cascade)))
+}
+
+impl Binder<'_> {
+    /// Functions of a name, those of the first schema that has any first.
+    fn functions<'c>(&'c self, schema: Option<&'c str>, name: &'c str) -> impl Iterator<Item = (&'c Arc<Relation>, &'c Function)> {
+        let schemas: Vec<&str> = schema.map_or_else(|| self.context.search_path.iter().map(String::as_str).collect(), |s| vec![s]);
+        let all = self.context.catalog.relations.values();
+        let named = all.filter_map(|r| Some((r, r.function.as_ref()?))).filter(move |(_, f)| f.name == name);
+        schemas.into_iter().flat_map(move |s| named.clone().filter(move |(r, _)| r.schema_name == s))
+    }
+
+    /// The function that a call means; `None`: none of the user's.
+    pub(crate) fn called(&self, name: &ObjectName, arguments: usize) -> Result<Option<Function>> {
+        let Ok(qualified) = self.qualified(name) else { return Ok(None) };
+        let mut fitting = self.functions(qualified.schema.as_deref(), &qualified.name).filter(|(_, f)| f.takes(arguments));
+        let Some((relation, function)) = fitting.next() else { return Ok(None) };
+        let name = &qualified.name;
+        let is_builtin = self.scalar_function(name).is_some() || registry::aggregate(name).is_some() || registry::window(name).is_some();
+        if qualified.schema.is_none() && is_builtin {
+            return Ok(None);
+        }
+        self.allow(Right::Usage, &Object::Schema(relation.schema_name.clone()))?;
+        self.allow(Right::Execute, &Object::Relation(relation.id))?;
+        self.reads.borrow_mut().insert(relation.id);
+        Ok(Some(function.clone()))
+    }
+}
+
+/// The body of a function as a query.
+pub(crate) fn body_of(function: &Function) -> Result<Box<Query>> {
+    let mut parsed = parse(&function.body).map_err(|e| e.context(format!("in function \"{}\"", function.name)))?;
+    let refused = || wrong("the body of a function is one query").with_hint("Functions that change tables are not supported.");
+    let (Some(Tree::Sql(statement)), None) = (parsed.pop().map(|p| p.tree), parsed.pop()) else { return Err(refused()) };
+    if let Statement::Query(query) = *statement { Ok(query) } else { Err(refused()) }
+}

@@ -1,0 +1,18 @@
+//! Statements that change the catalog.
+
+pub(super) mod alter;
+pub(super) mod alter_checks;
+pub(super) mod comments;
+pub(super) mod create;
+pub(super) mod drop;
+pub(super) mod functions;
+pub(super) mod index;
+pub(super) mod objects;
+pub(super) mod rename;
+pub(super) mod replace;
+pub(super) mod roles;
+pub(super) mod secrets;
+pub(super) mod sequences;
+pub(super) mod steps;
+pub(super) mod temporary;
+mod zones;

@@ -1,0 +1,148 @@
+//! Secrets, connections, and other options for a connector that runs.
+
+use crate::bind::Binder;
+use crate::bind::names::quoted;
+use crate::parse::ObjectTree;
+use crate::statement::Bound;
+use eddyline_protocol::catalog::{CatalogChange, Connection, secret_name};
+use eddyline_protocol::rights::{Object, Right};
+use eddyline_protocol::{ConnectorSpec, RelationKind};
+use eddyline_types::{Error, Result, SqlState};
+use sqlparser::ast::ObjectName;
+use std::collections::BTreeMap;
+
+pub(crate) fn bind_object(binder: &Binder<'_>, tree: &ObjectTree) -> Result<Bound> {
+    let change = |change, tag, lenient| Ok(Bound::ChangeCatalog { change: Box::new(change), tag, lenient });
+    match tree {
+        ObjectTree::SetSecret { name, value, replace, if_not_exists } => {
+            let (name, value) = (name.clone(), value.clone());
+            Ok(Bound::SetSecret { name, value, replace: *replace, if_not_exists: *if_not_exists })
+        }
+        ObjectTree::CreateConnection { name, options, if_not_exists } => {
+            check_secrets(binder, options)?;
+            let mut options = options.clone();
+            // What RisingWave's statements say of the kind: here a connection is options for whatever takes them.
+            options.remove("type");
+            let connection = Connection { options, owner: binder.context.user.to_owned() };
+            change(CatalogChange::CreateConnection(name.clone(), connection), "CREATE CONNECTION", *if_not_exists)
+        }
+        ObjectTree::Drop { secret: true, name, if_exists } => change(CatalogChange::DropSecret(name.clone()), "DROP SECRET", *if_exists),
+        ObjectTree::Drop { secret: false, name, if_exists } => {
+            change(CatalogChange::DropConnection(name.clone()), "DROP CONNECTION", *if_exists)
+        }
+        ObjectTree::Comment { kind, name, text } => super::comments::bind_comment(binder, *kind, name, text.as_deref()),
+        ObjectTree::CreateSequence { name, options, if_not_exists } => super::sequences::bind_create(binder, name, options, *if_not_exists),
+        ObjectTree::AlterSequence { name, options, if_exists } => super::sequences::bind_alter(binder, name, options, *if_exists),
+        ObjectTree::Refresh { name } => match binder.relation(name)?.as_ref() {
+            view if view.kind == RelationKind::MaterializedView => Ok(Bound::Nothing { tag: "REFRESH MATERIALIZED VIEW" }),
+            other => Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" is not a materialized view", other.name))),
+        },
+        ObjectTree::Role(tree) => super::roles::bind_role(binder, tree),
+        ObjectTree::Rights(tree) => crate::bind::rights::bind_rights(binder, tree),
+        ObjectTree::CreateSubscription(tree) => crate::bind::utility::feed::bind_subscription(binder, tree),
+        ObjectTree::CreateIndex(tree) => super::index::bind_index(binder, tree),
+        ObjectTree::AlterTable(tree) => super::alter::bind_alter(binder, tree),
+        ObjectTree::Rename { name, new, if_exists } => super::rename::bind_rename(binder, name, new, *if_exists),
+        ObjectTree::Parallelism { name, shards, if_exists } => set_parallelism(binder, name, *shards as u32, *if_exists),
+        ObjectTree::BackUp { name } => Ok(Bound::BackUp { name: name.clone() }),
+        ObjectTree::DropBackup { name } => Ok(Bound::DropBackup { name: name.clone() }),
+        ObjectTree::Node(order) => Ok(Bound::Node(*order)),
+        ObjectTree::Configure { kind, name, changes } => configure(binder, *kind, name, changes),
+        ObjectTree::Replay { from, into, condition } => replay(binder, from, into.as_ref().unwrap_or(from), condition.as_deref()),
+    }
+}
+
+fn set_parallelism(binder: &Binder<'_>, name: &ObjectName, shards: u32, if_exists: bool) -> Result<Bound> {
+    const TAG: &str = "ALTER";
+    let relation = match binder.relation(name) {
+        Ok(relation) => relation,
+        Err(e) if if_exists && e.sqlstate() == SqlState::UNDEFINED_TABLE => return Ok(Bound::Nothing { tag: TAG }),
+        Err(e) => return Err(e),
+    };
+    if !binder.context.catalog.jobs.contains_key(&relation.id.into()) {
+        return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("{} \"{}\" has no shards", relation.kind.name(), relation.name)));
+    }
+    let change = CatalogChange::SetParallelism { relation: relation.id, shards };
+    Ok(Bound::ChangeCatalog { change: Box::new(change), tag: TAG, lenient: false })
+}
+
+fn configure(binder: &Binder<'_>, kind: RelationKind, name: &ObjectName, changes: &BTreeMap<String, Option<String>>) -> Result<Bound> {
+    let relation = binder.relation(name)?;
+    if relation.kind != kind {
+        return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" is not a {}", relation.name, kind.name())));
+    }
+    let Some(spec) = &relation.spec else {
+        return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("{} \"{}\" has no connector", kind.name(), relation.name)));
+    };
+    let mut options = spec.options.clone();
+    for (name, value) in changes {
+        match value {
+            Some(value) => options.insert(name.clone(), value.clone()),
+            None => options.remove(name),
+        };
+    }
+    check_secrets(binder, &changes.iter().filter_map(|(name, value)| Some((name.clone(), value.clone()?))).collect())?;
+    let tag = match kind {
+        RelationKind::Source => "ALTER SOURCE",
+        RelationKind::Sink => "ALTER SINK",
+        _ => "ALTER TABLE",
+    };
+    let definition = format!("{};\n{}", relation.definition, super::secrets::definition(kind, &binder.parsed.text));
+    let change = CatalogChange::Configure { relation: relation.id, options, definition };
+    Ok(Bound::ChangeCatalog { change: Box::new(change), tag, lenient: false })
+}
+
+/// Undecodable messages of a source or table once more, into a table that takes them now.
+fn replay(binder: &Binder<'_>, from: &ObjectName, into: &ObjectName, condition: Option<&str>) -> Result<Bound> {
+    let (from, into) = (binder.relation(from)?, binder.relation(into)?);
+    let Some(spec) = &from.spec else {
+        return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" has no connector", from.name)));
+    };
+    if into.kind != RelationKind::Table {
+        return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" is not a table", into.name))
+            .with_hint("Say where the rows are to go: REPLAY ERRORS OF source INTO table."));
+    }
+    let included: Vec<&String> = spec.options.iter().filter(|(name, _)| name.starts_with("include.")).map(|(_, column)| column).collect();
+    let columns = into.columns.iter().filter(|c| !c.hidden && c.generated.is_none() && !included.contains(&&c.name)).cloned().collect();
+    let mut spec = ConnectorSpec { columns, key: Vec::new(), ..spec.clone() };
+    spec.options.retain(|name, _| !name.starts_with("include."));
+    // A source's errors are with whoever reads it.
+    let mut jobs = vec![from.id.to_string()];
+    jobs.extend(binder.context.catalog.dependents(from.id).map(|r| r.id.to_string()));
+    let text = format!(
+        "SELECT payload, source_position::text FROM (SELECT DISTINCT source_position, payload FROM eddy_catalog.errors \
+         WHERE kind = 'decode' AND payload IS NOT NULL AND job IN ({}) AND ({})) e",
+        jobs.join(", "),
+        condition.unwrap_or("true")
+    );
+    let errors = Box::new(crate::bind::query::bind_text(binder, &text)?);
+    let into = format!("{}.{}", quoted(&into.schema_name), quoted(&into.name));
+    Ok(Bound::Replay { errors, spec: Box::new(spec), into })
+}
+
+/// Whether all secrets that options name exist, and may be used.
+pub(crate) fn check_secrets(binder: &Binder<'_>, options: &BTreeMap<String, String>) -> Result<()> {
+    for name in options.values().filter_map(|v| secret_name(v)) {
+        if !binder.context.catalog.secrets.contains_key(name) {
+            return Err(Error::user(SqlState("42704"), format!("secret \"{name}\" does not exist")));
+        }
+        binder.allow(Right::Usage, &Object::Secret(name.to_owned()))?;
+    }
+    Ok(())
+}
+
+/// The options of a connector with those of its connection; what is said in the statement counts more.
+pub(crate) fn with_connection(binder: &Binder<'_>, given: &BTreeMap<String, String>) -> Result<BTreeMap<String, String>> {
+    check_secrets(binder, given)?;
+    let mut options = given.clone();
+    // Who may use a connection may use its secrets.
+    if let Some(name) = options.remove("connection") {
+        let connection = binder.context.catalog.connections.get(&name);
+        let connection = connection.ok_or_else(|| Error::user(SqlState("42704"), format!("connection \"{name}\" does not exist")))?;
+        binder.allow(Right::Usage, &Object::Connection(name))?;
+        for (name, value) in &connection.options {
+            options.entry(name.clone()).or_insert_with(|| value.clone());
+        }
+    }
+    Ok(options)
+}

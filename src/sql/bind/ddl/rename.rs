@@ -1,0 +1,174 @@
+//! ALTER ... RENAME TO. Whoever reads the relation knows it by its number, but its text names it: the texts are written anew where the name stands.
+
+use crate::bind::Binder;
+use crate::bind::names::quoted;
+use crate::parse::{ObjectTree, Tree, fold, parse, walk};
+use crate::statement::Bound;
+use eddyline_protocol::Relation;
+use eddyline_protocol::catalog::CatalogChange;
+use eddyline_types::{Error, Result, SqlState};
+use sqlparser::ast::{self, Ident, ObjectName, TableFactor, Visitor};
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+pub(crate) fn bind_rename(binder: &Binder<'_>, name: &ObjectName, new: &str, if_exists: bool) -> Result<Bound> {
+    const TAG: &str = "ALTER TABLE";
+    let relation = match binder.relation(name) {
+        Ok(relation) => relation,
+        Err(e) if if_exists && e.sqlstate() == SqlState::UNDEFINED_TABLE => return Ok(Bound::Nothing { tag: TAG }),
+        Err(e) => return Err(e),
+    };
+    if binder.context.catalog.find_any(&relation.schema_name, new).is_some() {
+        return Err(Error::user(SqlState::DUPLICATE_TABLE, format!("relation \"{new}\" already exists")));
+    }
+    let mut texts = vec![(relation.id, relation.query.clone(), with_own_name(&relation.definition, new)?)];
+    for reader in binder.context.catalog.dependents(relation.id) {
+        texts.push(reading(reader, &relation, new)?);
+    }
+    let change = CatalogChange::Rename { relation: relation.id, name: new.to_owned(), texts };
+    Ok(Bound::ChangeCatalog { change: Box::new(change), tag: TAG, lenient: false })
+}
+
+/// The definition of a relation that has another name now.
+fn with_own_name(definition: &str, new: &str) -> Result<String> {
+    // What created it, and what has altered it since.
+    let parsed = parse(definition)?;
+    let names = parsed.iter().filter_map(|p| match &p.tree {
+        Tree::Create(tree) => Some(&tree.name),
+        Tree::CreateView(tree) => Some(&tree.name),
+        Tree::Object(object) => match object.as_ref() {
+            ObjectTree::AlterTable(tree) => Some(&tree.name),
+            ObjectTree::Configure { name, .. } => Some(name),
+            _ => None,
+        },
+        _ => None,
+    });
+    let places = names.filter_map(|name| Some(Place { ident: name.0.last()?.as_ident()?.clone(), needs_alias: false })).collect();
+    let Some(statement) = parsed.first() else { return Ok(definition.to_owned()) };
+    Ok(replaced(definition, &statement.positions, places, new))
+}
+
+/// The texts of a relation that reads the one with another name.
+fn reading(reader: &Arc<Relation>, old: &Relation, new: &str) -> Result<(eddyline_types::ObjectId, Option<String>, String)> {
+    if reader.function.is_some() {
+        let message = format!("cannot rename {} {}: function {} names it", old.kind.name(), old.name, reader.name);
+        return Err(Error::user(SqlState::DEPENDENT_OBJECTS, message).with_hint("Drop the function, and create it with the new name."));
+    }
+    if let Some(of) = &reader.index {
+        let table = Relation { name: new.to_owned(), ..old.clone() };
+        return Ok((reader.id, None, super::index::definition(reader, of, &table)));
+    }
+    let Some(query) = &reader.query else {
+        // CREATE SINK .. FROM name.
+        let parsed = parse(&reader.definition)?;
+        let from = parsed.first().and_then(|p| match &p.tree {
+            Tree::Create(tree) => Some((p, tree.from.as_ref()?.0.last()?.as_ident()?.clone())),
+            _ => None,
+        });
+        let definition = match from {
+            Some((p, ident)) => replaced(&reader.definition, &p.positions, vec![Place { ident, needs_alias: false }], new),
+            None => reader.definition.clone(),
+        };
+        return Ok((reader.id, None, definition));
+    };
+    let parsed = parse(query)?;
+    let statement = parsed.first().ok_or_else(|| Error::internal("a view without a query"))?;
+    let Tree::Sql(tree) = &statement.tree else { return Err(Error::internal("a view whose query is none")) };
+    let mut found = Found { schema: &old.schema_name, name: &old.name, places: Vec::new() };
+    if walk(tree, &mut found).is_break() {
+        let message = format!("cannot rename {} {}: the query of {} has a WITH of the same name", old.kind.name(), old.name, reader.name);
+        return Err(Error::unsupported(message).with_hint("Create it again under the new name."));
+    }
+    let again = replaced(query, &statement.positions, found.places, new);
+    let definition = reader.definition.replacen(query.as_str(), &again, 1);
+    Ok((reader.id, Some(again), definition))
+}
+
+/// Where a name stands.
+struct Place {
+    ident: Ident,
+    /// Columns are qualified by it: the old name becomes an alias.
+    needs_alias: bool,
+}
+
+struct Found<'a> {
+    schema: &'a str,
+    name: &'a str,
+    places: Vec<Place>,
+}
+
+fn folded(ident: &Ident) -> String {
+    fold(&ident.value, ident.quote_style.is_some())
+}
+
+impl Visitor for Found<'_> {
+    type Break = ();
+
+    fn pre_visit_query(&mut self, query: &ast::Query) -> ControlFlow<()> {
+        let hides = query.with.iter().flat_map(|w| &w.cte_tables).any(|cte| folded(&cte.alias.name) == self.name);
+        if hides { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    }
+
+    fn pre_visit_table_factor(&mut self, factor: &TableFactor) -> ControlFlow<()> {
+        if let TableFactor::Table { name, alias, args: None, .. } = factor {
+            let parts: Vec<&Ident> = name.0.iter().filter_map(|p| p.as_ident()).collect();
+            let in_schema = parts.len() < 2 || folded(parts[parts.len() - 2]) == self.schema;
+            if let Some(last) = parts.last().filter(|last| in_schema && folded(last) == self.name) {
+                self.places.push(Place { ident: (*last).clone(), needs_alias: alias.is_none() });
+            }
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+fn replaced(text: &str, positions: &crate::parse::Positions, places: Vec<Place>, new: &str) -> String {
+    let mut places: Vec<(usize, usize, bool)> = places
+        .into_iter()
+        .map(|place| {
+            let start = positions.byte_of(place.ident.span.start);
+            let length = match place.ident.quote_style {
+                Some(quote) => place.ident.value.replace(quote, &quote.to_string().repeat(2)).len() + 2,
+                None => place.ident.value.len(),
+            };
+            (start, start + length, place.needs_alias)
+        })
+        .collect();
+    places.sort_unstable();
+    let (mut out, mut last) = (String::with_capacity(text.len() + 32), 0);
+    for (start, end, needs_alias) in places {
+        let Some(old) = text.get(start..end) else { continue };
+        out.push_str(&text[last..start]);
+        out.push_str(&quoted(new));
+        if needs_alias {
+            out.push_str(" AS ");
+            out.push_str(old);
+        }
+        last = end;
+    }
+    out.push_str(&text[last..]);
+    out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn texts_follow_the_name() {
+        let view = "SELECT orders.id, o.v FROM orders JOIN public.\"orders\" AS o ON o.id = orders.id WHERE note = 'orders'";
+        let parsed = parse(view).unwrap();
+        let Tree::Sql(tree) = &parsed[0].tree else { panic!("a query") };
+        let mut found = Found { schema: "public", name: "orders", places: Vec::new() };
+        assert!(walk(tree, &mut found).is_continue());
+        assert_eq!(
+            replaced(view, &parsed[0].positions, found.places, "b c"),
+            "SELECT orders.id, o.v FROM \"b c\" AS orders JOIN public.\"b c\" AS o ON o.id = orders.id WHERE note = 'orders'"
+        );
+        assert_eq!(with_own_name("CREATE TABLE  t (t INT)", "u").unwrap(), "CREATE TABLE  \"u\" (t INT)");
+        assert_eq!(
+            with_own_name("CREATE TABLE t (t INT);\nALTER TABLE t ADD t2 INT", "u").unwrap(),
+            "CREATE TABLE \"u\" (t INT);\nALTER TABLE \"u\" ADD t2 INT"
+        );
+        assert_eq!(with_own_name("CREATE VIEW s.v AS SELECT 1 AS v", "w").unwrap(), "CREATE VIEW s.\"w\" AS SELECT 1 AS v");
+    }
+}

@@ -1,0 +1,254 @@
+//! Sequences, and the columns that take their numbers from one.
+
+use crate::bind::{Binder, dml, types};
+use crate::parse::{CreateTree, SequenceOptions};
+use crate::statement::{Bound, CreateRelation};
+use arrow::datatypes::DataType;
+use eddyline_protocol::catalog::{CatalogChange, DEFAULT_SCHEMA, Identity};
+use eddyline_protocol::sequence::Sequence;
+use eddyline_protocol::{ColumnDef, Relation, RelationKind};
+use eddyline_types::{Error, ObjectId, Result, SqlState, sql_types};
+use sqlparser::ast::{self, ObjectName};
+use std::sync::Arc;
+
+/// Bytes of a name that is made here.
+const MAX_NAME: usize = 63;
+
+fn invalid(message: String) -> Error {
+    Error::user(SqlState::INVALID_PARAMETER_VALUE, message)
+}
+
+/// A sequence as its options say; what they do not say is as it was, or as Postgres has it.
+fn defined(options: &SequenceOptions, before: Option<&Sequence>, default_type: DataType) -> Result<Sequence> {
+    let data_type = match &options.data_type {
+        Some(of) => types::arrow_type(of)?,
+        None => before.map_or(default_type, |b| b.data_type.clone()),
+    };
+    let (smallest, largest) = match data_type {
+        DataType::Int16 => (i16::MIN.into(), i16::MAX.into()),
+        DataType::Int32 => (i32::MIN.into(), i32::MAX.into()),
+        DataType::Int64 => (i64::MIN, i64::MAX),
+        _ => return Err(invalid("sequence type must be smallint, integer, or bigint".into())),
+    };
+    let increment = options.increment.or(before.map(|b| b.increment)).unwrap_or(1);
+    if increment == 0 {
+        return Err(invalid("INCREMENT must not be zero".into()));
+    }
+    // Bounds of another type do not stay.
+    let before_bounds = before.filter(|b| b.data_type == data_type && (b.increment > 0) == (increment > 0));
+    let min = options.min.unwrap_or_else(|| before_bounds.map(|b| b.min)).unwrap_or(if increment > 0 { 1 } else { smallest });
+    let max = options.max.unwrap_or_else(|| before_bounds.map(|b| b.max)).unwrap_or(if increment > 0 { largest } else { -1 });
+    for (name, value) in [("MINVALUE", min), ("MAXVALUE", max)] {
+        if !(smallest..=largest).contains(&value) {
+            return Err(invalid(format!("{name} ({value}) is out of range for sequence data type {}", sql_types::short_name(&data_type))));
+        }
+    }
+    if min >= max {
+        return Err(invalid(format!("MINVALUE ({min}) must be less than MAXVALUE ({max})")));
+    }
+    let start = options.start.or(before.map(|b| b.start)).unwrap_or(if increment > 0 { min } else { max });
+    let cache = options.cache.or(before.map(|b| b.cache)).unwrap_or(1);
+    if cache < 1 {
+        return Err(invalid(format!("CACHE ({cache}) must be greater than zero")));
+    }
+    let next = match (options.restart, before) {
+        (Some(at), _) => Some(at.unwrap_or(start)),
+        (None, Some(before)) => before.next,
+        (None, None) => Some(start),
+    };
+    for (name, value) in [("START", Some(start)), ("RESTART", next)] {
+        let Some(value) = value else { continue };
+        if value < min {
+            return Err(invalid(format!("{name} value ({value}) cannot be less than MINVALUE ({min})")));
+        }
+        if value > max {
+            return Err(invalid(format!("{name} value ({value}) cannot be greater than MAXVALUE ({max})")));
+        }
+    }
+    let cycles = options.cycles.or(before.map(|b| b.cycles)).unwrap_or(false);
+    let is_called = options.restart.is_none() && before.is_some_and(|b| b.is_called);
+    Ok(Sequence { data_type, start, increment, min, max, cache, cycles, next, is_called, owner: before.and_then(|b| b.owner.clone()) })
+}
+
+/// The statement that would make a sequence.
+fn definition(name: &str, s: &Sequence) -> String {
+    let cycle = if s.cycles { " CYCLE" } else { "" };
+    format!(
+        "CREATE SEQUENCE {name} AS {} INCREMENT BY {} MINVALUE {} MAXVALUE {} START WITH {} CACHE {}{cycle}",
+        sql_types::short_name(&s.data_type),
+        s.increment,
+        s.min,
+        s.max,
+        s.start,
+        s.cache
+    )
+}
+
+pub(crate) fn bind_create(binder: &Binder<'_>, name: &ObjectName, options: &SequenceOptions, if_not_exists: bool) -> Result<Bound> {
+    let mut relation = match binder.new_named(name, RelationKind::Sequence, if_not_exists)? {
+        Ok(relation) => relation,
+        Err(existing) => return Ok(existing),
+    };
+    let mut sequence = defined(options, None, DataType::Int64)?;
+    sequence.owner = owner(binder, options)?.flatten();
+    relation.sequence = Some(sequence);
+    let create = CreateRelation { relation, graph: None, exists: false, if_not_exists, notices: Vec::new(), sequences: Vec::new() };
+    Ok(Bound::CreateRelation(Box::new(create)))
+}
+
+pub(crate) fn bind_alter(binder: &Binder<'_>, name: &ObjectName, options: &SequenceOptions, if_exists: bool) -> Result<Bound> {
+    const TAG: &str = "ALTER SEQUENCE";
+    let relation = match binder.relation(name) {
+        Err(e) if if_exists && e.sqlstate() == SqlState::UNDEFINED_TABLE => return Ok(Bound::Nothing { tag: TAG }),
+        found => found?,
+    };
+    let Some(from) = &relation.sequence else {
+        return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" is not a sequence", relation.name)));
+    };
+    let mut to = defined(options, Some(from), DataType::Int64)?;
+    if let Some(owner) = owner(binder, options)? {
+        to.owner = owner;
+    }
+    let change = CatalogChange::SetSequence { relation: relation.id, from: Box::new(from.clone()), to: Box::new(to) };
+    Ok(Bound::ChangeCatalog { change: Box::new(change), tag: TAG, lenient: false })
+}
+
+/// The table and column of OWNED BY; `Some(None)`: nobody's.
+fn owner(binder: &Binder<'_>, options: &SequenceOptions) -> Result<Option<Option<(ObjectId, String)>>> {
+    let Some(owner) = &options.owner else { return Ok(None) };
+    let Some(owner) = owner else { return Ok(Some(None)) };
+    let Some((column, table)) = owner.0.split_last().filter(|(_, table)| !table.is_empty()) else {
+        let hint = "Specify OWNED BY table.column or OWNED BY NONE.";
+        return Err(Error::user(SqlState::SYNTAX_ERROR, "invalid OWNED BY option").with_hint(hint));
+    };
+    let relation = binder.relation(&ObjectName(table.to_vec()))?;
+    let column = column.as_ident().map(|i| crate::parse::fold(&i.value, i.quote_style.is_some())).unwrap_or_default();
+    dml::column_position(&relation, &column)?;
+    Ok(Some(Some((relation.id, column))))
+}
+
+/// The sequences of a new table's columns; the columns get their defaults.
+pub(crate) fn of_columns(binder: &Binder<'_>, tree: &CreateTree, table: &mut Relation) -> Result<Vec<Relation>> {
+    let mut sequences: Vec<Relation> = Vec::new();
+    for (position, column) in tree.columns.iter().enumerate() {
+        let Some(numbered) = &column.numbered else { continue };
+        let at = |e: Error| e.with_position(column.name.position);
+        let definition_of = &mut table.columns[position];
+        if definition_of.default.is_some() || definition_of.generated.is_some() {
+            let message = format!("multiple default values specified for column \"{}\" of table \"{}\"", column.name.name, table.name);
+            return Err(at(Error::user(SqlState::SYNTAX_ERROR, message)));
+        }
+        if !matches!(definition_of.data_type, DataType::Int16 | DataType::Int32 | DataType::Int64) {
+            return Err(at(invalid("identity column type must be smallint, integer, or bigint".into())));
+        }
+        let mut sequence = defined(&numbered.options, None, definition_of.data_type.clone()).map_err(at)?;
+        sequence.owner = Some((table.id, column.name.name.clone()));
+        let is_taken =
+            |name: &str| binder.context.catalog.find_any(&table.schema_name, name).is_some() || sequences.iter().any(|s| s.name == name);
+        let name = free_name(&table.name, &column.name.name, "seq", is_taken);
+        definition_of.nullable = false;
+        definition_of.identity = numbered.identity;
+        definition_of.default = Some(next_of(&table.schema_name, &name));
+        let definition = definition(&quoted(&name), &sequence);
+        let (columns, key, depends_on) = (Vec::new(), Vec::new(), Vec::new());
+        let sequence = Some(sequence);
+        sequences.push(Relation { name, kind: RelationKind::Sequence, columns, key, depends_on, definition, sequence, ..table.clone() });
+    }
+    Ok(sequences)
+}
+
+/// `table_column_seq` (or another word), shortened as Postgres does, with a number if that is taken.
+pub(crate) fn free_name(table: &str, column: &str, what: &str, is_taken: impl Fn(&str) -> bool) -> String {
+    for number in 0u32.. {
+        let end = if number == 0 { format!("_{what}") } else { format!("_{what}{number}") };
+        let room = MAX_NAME - 1 - end.len();
+        let (mut first, mut second) = (table, column);
+        while first.len() + second.len() > room {
+            let longer = if first.len() > second.len() { &mut first } else { &mut second };
+            let last = longer.char_indices().last().map_or(0, |(at, _)| at);
+            *longer = &longer[..last];
+        }
+        let name = format!("{first}_{second}{end}");
+        if !is_taken(&name) {
+            return name;
+        }
+    }
+    unreachable!("there are more numbers than names")
+}
+
+/// A name as it stands in SQL.
+fn quoted(name: &str) -> String {
+    let is_plain = name.starts_with(|c: char| c.is_ascii_lowercase() || c == '_')
+        && name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_');
+    if is_plain { name.to_owned() } else { format!("\"{}\"", name.replace('"', "\"\"")) }
+}
+
+/// The default of a column that a sequence numbers.
+pub(crate) fn next_of(schema: &str, name: &str) -> String {
+    let schema = if schema == DEFAULT_SCHEMA { String::new() } else { format!("{}.", quoted(schema)) };
+    format!("nextval('{}'::regclass)", format!("{schema}{}", quoted(name)).replace('\'', "''"))
+}
+
+/// The sequence whose next number a column's default is; `None`: it is something else.
+pub(crate) fn of_default(binder: &Binder<'_>, column: &ColumnDef) -> Result<Option<Arc<Relation>>> {
+    let Some(text) = column.default.as_deref().filter(|text| text.contains("nextval")) else { return Ok(None) };
+    let ast::Expr::Function(call) = dml::parse_expr(text)? else { return Ok(None) };
+    let ast::FunctionArguments::List(arguments) = &call.args else { return Ok(None) };
+    let is_next = matches!(call.name.to_string().to_lowercase().as_str(), "nextval" | "pg_catalog.nextval");
+    let [ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(argument))] = arguments.args.as_slice() else { return Ok(None) };
+    let mut argument = argument;
+    while let ast::Expr::Cast { expr, .. } | ast::Expr::Nested(expr) = argument {
+        argument = expr;
+    }
+    let ast::Expr::Value(value) = argument else { return Ok(None) };
+    let ast::Value::SingleQuotedString(name) = &value.value else { return Ok(None) };
+    if !is_next {
+        return Ok(None);
+    }
+    let found = binder.context.catalog.named(name, binder.context.search_path).filter(|r| r.sequence.is_some());
+    let missing = || Error::user(SqlState::UNDEFINED_TABLE, format!("relation \"{name}\" does not exist"));
+    Ok(Some(found.cloned().ok_or_else(missing)?))
+}
+
+/// An identity column that is GENERATED ALWAYS takes no value.
+pub(crate) fn check_generated_always(relation: &Relation, targets: &[usize]) -> Result<()> {
+    let Some(column) = targets.iter().map(|t| &relation.columns[*t]).find(|c| c.identity == Some(Identity::Always)) else { return Ok(()) };
+    Err(Error::user(SqlState("428C9"), format!("cannot insert a non-DEFAULT value into column \"{}\"", column.name))
+        .with_detail(format!("Column \"{}\" is an identity column defined as GENERATED ALWAYS.", column.name))
+        .with_hint("Use OVERRIDING SYSTEM VALUE to override."))
+}
+
+/// Sequences that numbered columns of a table take from are not dropped alone.
+pub(crate) fn check_unused(binder: &Binder<'_>, sequence: &Relation, dropped: &[ObjectId]) -> Result<()> {
+    for table in binder.context.catalog.relations.values().filter(|r| r.kind == RelationKind::Table && !dropped.contains(&r.id)) {
+        for column in &table.columns {
+            let is_used = of_default(binder, column).ok().flatten().is_some_and(|s| s.id == sequence.id);
+            if is_used {
+                let message = format!("cannot drop sequence {} because other objects depend on it", sequence.name);
+                let detail =
+                    format!("default value for column {} of table {} depends on sequence {}", column.name, table.name, sequence.name);
+                return Err(Error::user(SqlState::DEPENDENT_OBJECTS, message).with_detail(detail).with_hint("Drop the table."));
+            }
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_of_sequences_are_free_and_short() {
+        assert_eq!(free_name("t", "id", "seq", |_| false), "t_id_seq");
+        assert_eq!(free_name("t", "id", "seq", |name| name == "t_id_seq"), "t_id_seq1");
+        let long = free_name(&"ä".repeat(60), "id", "seq", |_| false);
+        assert!(long.len() <= MAX_NAME && long.ends_with("ä_id_seq"), "{long}");
+    }
+
+    #[test]
+    fn a_default_names_its_sequence_as_sql_does() {
+        assert_eq!(next_of("public", "t_id_seq"), "nextval('t_id_seq'::regclass)");
+        assert_eq!(next_of("S", "it's"), "nextval('\"S\".\"it''s\"'::regclass)");
+    }
+}

@@ -1,0 +1,185 @@
+//! The table that a statement changes, and the values of columns that it does not give.
+
+use crate::bind::ddl::sequences;
+use crate::bind::expr::{Typed, null};
+use crate::bind::query::scope::{FromItem, NameScope, ScopeColumn};
+use crate::bind::query::{QueryBinder, RowOrder, plans, refuse};
+use crate::bind::{Binder, output};
+use datafusion::common::DFSchema;
+use datafusion::logical_expr::{EmptyRelation, Expr, LogicalPlan};
+use eddyline_protocol::{ColumnDef, Relation, RelationKind};
+use eddyline_types::{Error, ObjectId, Result, SqlState};
+use sqlparser::ast::{self, ObjectName, SelectItem, SetExpr, Spanned};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+impl Binder<'_> {
+    /// The table that a statement changes.
+    pub(crate) fn target(&self, name: &ObjectName, verb: &str) -> Result<Arc<Relation>> {
+        let relation = self.relation(name)?;
+        let hint = match relation.kind {
+            RelationKind::Table => return Ok(relation),
+            RelationKind::Source => "A source is filled by its connector. Use a table for rows of your own.",
+            RelationKind::View | RelationKind::MaterializedView => "Change the tables that it reads.",
+            RelationKind::Sink => "A sink is filled by its query.",
+            RelationKind::Sequence => "Use ALTER SEQUENCE or setval().",
+            RelationKind::Index => "Change its table.",
+            RelationKind::Function => "A function has no rows of its own.",
+            RelationKind::Subscription => "Change what it follows.",
+        };
+        Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("cannot {verb} {} \"{}\"", relation.kind.name(), relation.name))
+            .with_hint(hint)
+            .with_position(self.parsed.positions.of_location(name.span().start)))
+    }
+
+    /// Binds an expression outside a query, over the columns of a schema, as a value of `column` if one is given.
+    pub(crate) fn standalone(&self, expr: &ast::Expr, schema: &DFSchema, column: Option<&ColumnDef>) -> Result<Expr> {
+        let plan = LogicalPlan::EmptyRelation(EmptyRelation { produce_one_row: true, schema: Arc::new(schema.clone()) });
+        let input =
+            FromItem { plan, scope: NameScope { tables: Vec::new(), columns: ScopeColumn::all(schema) }, order: RowOrder::default() };
+        let (value, _) = self.infer(|binder| {
+            binder.enter(&input, "this context");
+            match (binder.expr(expr)?, column) {
+                (value, Some(column)) => binder.assign(value, column),
+                (value, None) => binder.typed(value),
+            }
+        })?;
+        refuse(&[(plans::has_subquery(&value.expr), "a subquery in this context")]).map(|()| value.expr)
+    }
+}
+
+impl QueryBinder<'_> {
+    /// An expression, or the column's default for the keyword DEFAULT.
+    pub(super) fn value_for(&mut self, written: &ast::Expr, column: &ColumnDef) -> Result<Typed> {
+        if is_default(written) {
+            Ok(Typed::new(stored_default(self.binder, column)?, column.data_type.clone()))
+        } else {
+            self.expr(written)
+        }
+    }
+}
+
+pub(crate) fn is_default(expr: &ast::Expr) -> bool {
+    matches!(expr, ast::Expr::Identifier(word) if word.quote_style.is_none() && word.value.eq_ignore_ascii_case("default"))
+}
+
+/// The expression of a DEFAULT, in the column's type.
+pub(crate) fn default_expr(binder: &Binder<'_>, default: &ast::Expr, column: &ColumnDef) -> Result<Expr> {
+    binder.standalone(default, &DFSchema::empty(), Some(column))
+}
+
+/// The default of a column of an existing table, NULL if it has none.
+pub(crate) fn stored_default(binder: &Binder<'_>, column: &ColumnDef) -> Result<Expr> {
+    match &column.default {
+        Some(text) => default_expr(binder, &parse_expr(text)?, column),
+        None => null(&column.data_type),
+    }
+}
+
+/// A column for which a new row has no value: its default. That of a sequence is filled in when it is known how many rows there are; `place`: where.
+pub(crate) fn not_given(
+    binder: &Binder<'_>,
+    relation: &Relation,
+    column: &ColumnDef,
+    place: usize,
+    numbered: &mut Vec<(usize, ObjectId)>,
+) -> Result<Expr> {
+    // Columns that are computed from others need their values at once.
+    let is_alone = relation.columns.iter().all(|c| c.generated.is_none());
+    match sequences::of_default(binder, column)?.filter(|_| is_alone) {
+        Some(sequence) => {
+            numbered.push((place, sequence.id));
+            null(&column.data_type)
+        }
+        None => stored_default(binder, column),
+    }
+}
+
+/// An expression of the catalog.
+pub(crate) fn parse_expr(text: &str) -> Result<ast::Expr> {
+    let parsed = crate::parse::parse(&format!("SELECT {text}"))?.pop().ok_or_else(|| Error::internal("an empty expression"))?;
+    if let crate::parse::Tree::Sql(statement) = parsed.tree
+        && let ast::Statement::Query(query) = *statement
+        && let SetExpr::Select(select) = *query.body
+        && let Some(SelectItem::UnnamedExpr(expr)) = select.projection.into_iter().next()
+    {
+        return Ok(expr);
+    }
+    Err(Error::internal(format!("\"{text}\" is no expression")))
+}
+
+/// A column that a statement may set.
+pub(crate) fn settable(binder: &Binder<'_>, relation: &Relation, name: &ObjectName) -> Result<usize> {
+    let at = |e: Error| e.with_position(binder.parsed.positions.of_location(name.span().start));
+    let last =
+        name.0.last().and_then(|p| p.as_ident()).ok_or_else(|| Error::user(SqlState::SYNTAX_ERROR, format!("\"{name}\" is no column")))?;
+    column_position(relation, &crate::parse::fold(&last.value, last.quote_style.is_some())).map_err(at)
+}
+
+/// The position of a visible column.
+pub(crate) fn visible_column(relation: &Relation, name: &str) -> Result<usize> {
+    let Some(position) = relation.columns.iter().position(|c| c.name == name && !c.hidden) else {
+        let error = Error::user(SqlState::UNDEFINED_COLUMN, format!("column \"{name}\" of relation \"{}\" does not exist", relation.name));
+        let near = output::nearest(name, relation.columns.iter().filter(|c| !c.hidden).map(|c| c.name.as_str()));
+        return Err(match near {
+            Some(near) => error.with_hint(format!("Perhaps you meant \"{near}\".")),
+            None => error,
+        });
+    };
+    Ok(position)
+}
+
+/// The position of a visible column that is not generated.
+pub(crate) fn column_position(relation: &Relation, name: &str) -> Result<usize> {
+    let position = visible_column(relation, name)?;
+    if relation.columns[position].generated.is_some() {
+        return Err(Error::user(SqlState("428C9"), format!("column \"{name}\" can only be updated to DEFAULT"))
+            .with_detail(format!("Column \"{name}\" is a generated column.")));
+    }
+    Ok(position)
+}
+
+/// Whether columns are listed, and which ones get values.
+pub(crate) fn insert_targets(binder: &Binder<'_>, relation: &Relation, columns: &[ObjectName]) -> Result<(bool, Vec<usize>)> {
+    let mut targets = Vec::new();
+    for name in columns {
+        let position = settable(binder, relation, name)?;
+        if targets.contains(&position) {
+            let column = &relation.columns[position].name;
+            return Err(Error::user(SqlState::DUPLICATE_COLUMN, format!("column \"{column}\" specified more than once"))
+                .with_position(binder.parsed.positions.of_location(name.span().start)));
+        }
+        targets.push(position);
+    }
+    if !columns.is_empty() {
+        return Ok((true, targets));
+    }
+    let all = (0..relation.columns.len()).filter(|i| !relation.columns[*i].hidden && relation.columns[*i].generated.is_none());
+    Ok((false, all.collect()))
+}
+
+pub(crate) fn check_width(width: usize, targets: usize, listed: bool) -> Result<()> {
+    if width > targets {
+        return Err(Error::user(SqlState::SYNTAX_ERROR, "INSERT has more expressions than target columns"));
+    }
+    if width < targets && listed {
+        return Err(Error::user(SqlState::SYNTAX_ERROR, "INSERT has more target columns than expressions"));
+    }
+    Ok(())
+}
+
+/// Computes generated columns from the values of the others, in UTC whoever writes the row.
+pub(crate) fn add_generated(binder: &Binder<'_>, relation: &Relation, values: &mut BTreeMap<usize, Expr>) -> Result<()> {
+    if relation.columns.iter().all(|c| c.generated.is_none()) {
+        return Ok(());
+    }
+    let base = DFSchema::try_from(relation.schema().as_ref().clone()).map_err(|e| binder.failure(e))?;
+    let binder = Binder { zone: None, ..Binder::new(binder.parsed, &binder.context, &[], false) };
+    for (position, column) in relation.columns.iter().enumerate() {
+        let Some(text) = &column.generated else { continue };
+        let expr = binder.standalone(&parse_expr(text)?, &base, Some(column))?;
+        let value = plans::replace(expr, &|part| values.get(&base.maybe_index_of_column(part.try_as_col()?)?).cloned())?;
+        values.insert(position, value);
+    }
+    Ok(())
+}

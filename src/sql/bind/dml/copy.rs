@@ -1,0 +1,77 @@
+//! COPY: what is sent, and what becomes of it.
+
+use crate::bind::ddl::sequences;
+use crate::bind::names::quoted;
+use crate::bind::{Binder, dml, query};
+use crate::encode::encode_expr;
+use crate::parse::{CopySource, CopyTree};
+use crate::statement::{Bound, CopyIn, CopyOptions, FeedTo};
+use arrow::datatypes::{Field, Schema};
+use datafusion::common::{Column, DFSchema};
+use datafusion::logical_expr::Expr;
+use eddyline_protocol::Relation;
+use eddyline_types::{Error, Result, SqlState};
+use sqlparser::ast;
+use std::collections::BTreeMap;
+
+pub(crate) fn bind_copy(binder: &Binder<'_>, tree: &CopyTree) -> Result<Bound> {
+    match (&tree.source, tree.to) {
+        (CopySource::Query(_), false) => Err(Error::user(SqlState::SYNTAX_ERROR, "COPY query FROM is not possible")),
+        (CopySource::Feed(_), false) => Err(Error::user(SqlState::SYNTAX_ERROR, "COPY query FROM is not possible")),
+        (CopySource::Feed(feed), true) => {
+            let feed = crate::parse::FeedTree { to: FeedTo::Copy(tree.options.clone()), ..feed.as_ref().clone() };
+            crate::bind::utility::feed::bind_subscribe(binder, &feed)
+        }
+        (CopySource::Query(query), true) => {
+            Ok(Bound::CopyOut { query: Box::new(query::bind_select(binder, query)?), options: tree.options.clone() })
+        }
+        (CopySource::Table { name, columns }, true) => {
+            binder.relation(name)?;
+            let list =
+                if columns.is_empty() { "*".to_string() } else { columns.iter().map(|c| quoted(&c.name)).collect::<Vec<_>>().join(", ") };
+            let parsed =
+                crate::parse::parse(&format!("SELECT {list} FROM {name}"))?.pop().ok_or_else(|| Error::internal("an empty query"))?;
+            let crate::parse::Tree::Sql(statement) = &parsed.tree else { return Err(Error::internal("a query was expected")) };
+            let ast::Statement::Query(select) = statement.as_ref() else { return Err(Error::internal("a query was expected")) };
+            let inner = Binder::new(&parsed, &binder.context, &[], false);
+            Ok(Bound::CopyOut { query: Box::new(query::bind_select(&inner, select)?), options: tree.options.clone() })
+        }
+        (CopySource::Table { name, columns }, false) => {
+            let relation = binder.target(name, "copy to")?;
+            let mut targets = Vec::new();
+            for column in columns {
+                targets.push(dml::column_position(&relation, &column.name).map_err(|e| e.with_position(column.position))?);
+            }
+            if targets.is_empty() {
+                targets = (0..relation.columns.len())
+                    .filter(|i| !relation.columns[*i].hidden && relation.columns[*i].generated.is_none())
+                    .collect();
+            }
+            Ok(Bound::CopyIn(Box::new(rows_into(binder, &relation, targets, tree.options.clone())?)))
+        }
+    }
+}
+
+/// What becomes of rows that have a value for each of `targets`.
+pub(crate) fn rows_into(binder: &Binder<'_>, relation: &Relation, targets: Vec<usize>, options: CopyOptions) -> Result<CopyIn> {
+    let mut values: BTreeMap<usize, Expr> = BTreeMap::new();
+    let mut numbered = Vec::new();
+    for (position, column) in relation.columns.iter().enumerate().filter(|(_, c)| !c.is_row_id() && c.generated.is_none()) {
+        let as_sent = Expr::Column(Column::new_unqualified(&column.name));
+        let value = if targets.contains(&position) {
+            as_sent
+        } else if let Some(sequence) = sequences::of_default(binder, column)? {
+            numbered.push((position, sequence.id));
+            as_sent
+        } else {
+            dml::stored_default(binder, column)?
+        };
+        values.insert(position, value);
+    }
+    let columns = targets.iter().chain(numbered.iter().map(|(position, _)| position)).map(|c| &relation.columns[*c]);
+    let fields: Vec<Field> = columns.map(|c| Field::new(&c.name, c.data_type.clone(), true)).collect();
+    let schema = DFSchema::try_from(Schema::new(fields)).map_err(|e| binder.failure(e))?;
+    dml::add_generated(binder, relation, &mut values)?;
+    let exprs = values.values().map(|e| encode_expr(e, &schema)).collect::<Result<_>>()?;
+    Ok(CopyIn { relation: relation.id, columns: targets, exprs, numbered, options })
+}

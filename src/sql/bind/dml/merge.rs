@@ -1,0 +1,99 @@
+//! MERGE: one step joins source and target and chooses each row's WHEN clause; then each clause is a step.
+
+use super::update::refuse_append_only;
+use super::{Modification, PendingStep};
+use crate::bind::expr::{Typed, aggregate_call, when};
+use crate::bind::query::scope::FromItem;
+use crate::bind::query::{QueryBinder, plans, refuse, scan, unsupported};
+use crate::statement::DmlKind;
+use arrow::datatypes::{Field, Schema};
+use datafusion::common::JoinType;
+use datafusion::logical_expr::{Case, Expr, LogicalPlan, lit};
+use eddyline_expr::bound::StepSource;
+use eddyline_expr::encode::column_name;
+use eddyline_protocol::Relation;
+use eddyline_types::{Error, Result, SqlState};
+use sqlparser::ast::{self, JoinConstraint, MergeAction, MergeClause, MergeClauseKind, MergeInsertExpr, MergeInsertKind, MergeUpdateExpr};
+use std::sync::Arc;
+
+impl QueryBinder<'_> {
+    pub(super) fn merge(&mut self, merge: &ast::Merge) -> Result<()> {
+        let ast::Merge { merge_token: _, optimizer_hints: _, into: _, table, source, on, clauses, output } = merge;
+        let by_source = clauses.iter().any(|clause| clause.clause_kind == MergeClauseKind::NotMatchedBySource);
+        refuse(&[(output.is_some(), "MERGE with RETURNING"), (by_source, "WHEN NOT MATCHED BY SOURCE")])?;
+        if clauses.is_empty() {
+            return Err(Error::user(SqlState::SYNTAX_ERROR, "MERGE needs a WHEN clause"));
+        }
+        let (relation, target) = self.target(table, "merge into")?;
+        self.binder.read(&relation)?;
+        let (source, old) = (self.table_factor(source, 0)?, plans::columns(&target.plan));
+        let key: Vec<Expr> = relation.key.iter().map(|at| old[*at].clone()).collect();
+        let source_scope = source.scope.clone();
+        let matched = self.join(source, target, JoinType::Left, &JoinConstraint::On(on.as_ref().clone()), 0)?;
+        let unmatched = FromItem { plan: matched.plan.clone(), scope: source_scope, order: Default::default() };
+        let (mut branches, mut changes) = (Vec::new(), Vec::new());
+        for MergeClause { when_token: _, clause_kind, predicate, action } in clauses {
+            let is_matched = *clause_kind == MergeClauseKind::Matched;
+            self.enter(if is_matched { &matched } else { &unmatched }, "MERGE");
+            let applies = if is_matched { key[0].clone().is_not_null() } else { key[0].clone().is_null() };
+            let applies = when(applies, self.clause("WHEN", predicate.as_ref())?.unwrap_or(lit(true)), None);
+            let change = self.merge_action(&relation, &old, action)?;
+            self.leave();
+            branches.push((Box::new(applies), Box::new(Typed::literal(change.as_ref().map(|_| changes.len() as i32)).expr)));
+            changes.extend(change);
+        }
+        let column = self.fresh("action");
+        let (plan, action) =
+            (plans::extend(matched.plan, vec![Expr::Case(Case::new(None, branches, None)).alias(&column.name)])?, Expr::Column(column));
+        let rows = self.materialized(plans::filter(plan, Some(action.clone().is_not_null()))?)?;
+        self.check_once(rows.clone(), key)?;
+        for (number, change) in changes.into_iter().enumerate() {
+            let plan = plans::filter(rows.clone(), Some(action.clone().eq(lit(number as i32))))?;
+            self.push_step(PendingStep::Modify(Box::new(Modification { plan, ..change })));
+        }
+        Ok(())
+    }
+
+    /// The change of a clause, without its input; `None`: DO NOTHING.
+    fn merge_action(&mut self, relation: &Arc<Relation>, old: &[Expr], action: &MergeAction) -> Result<Option<Modification>> {
+        let (kind, new) = match action {
+            _ if crate::parse::marks::does_nothing(action) => return Ok(None),
+            MergeAction::Insert(MergeInsertExpr { columns, kind: MergeInsertKind::Values(values), insert_predicate: None, .. })
+                if values.rows.len() == 1 =>
+            {
+                let given =
+                    self.inserted_cells(relation, columns, values)?.into_iter().map(|(at, mut cells)| (at, cells.remove(0))).collect();
+                return self.inserted(relation, plans::one_row(), given, false).map(Some);
+            }
+            MergeAction::Update(MergeUpdateExpr { update_token: _, assignments, update_predicate: None, delete_predicate: None }) => {
+                (DmlKind::Update, self.updated_row(relation, old, assignments)?)
+            }
+            MergeAction::Delete { delete_token: _ } => (DmlKind::Delete, Vec::new()),
+            other => return Err(unsupported(format!("{other} in MERGE"))),
+        };
+        refuse_append_only(relation, "WHEN MATCHED")?;
+        Ok(Some(Modification::new(relation, kind, plans::one_row(), [old, &new].concat())))
+    }
+
+    /// Makes a plan a step. Returns a scan of its result with the same columns.
+    fn materialized(&mut self, plan: LogicalPlan) -> Result<LogicalPlan> {
+        let schema = plan.schema().clone();
+        let fields: Vec<Field> =
+            schema.fields().iter().enumerate().map(|(at, f)| Field::new(column_name(at), f.data_type().clone(), true)).collect();
+        let source = StepSource { step: self.push_step(PendingStep::Rows(plan)), schema: Arc::new(Schema::new(fields)) };
+        let plan = scan(&self.fresh("merge").name, Arc::new(source))?.plan;
+        let columns =
+            plans::columns(&plan).into_iter().zip(schema.columns()).map(|(value, c)| value.alias_qualified(c.relation, c.name)).collect();
+        plans::project(plan, columns)
+    }
+
+    /// Adds a step that fails if two source rows change the same target row.
+    fn check_once(&mut self, rows: LogicalPlan, key: Vec<Expr>) -> Result<()> {
+        let count = self.fresh("count");
+        let matched = plans::filter(rows, Some(key[0].clone().is_not_null()))?;
+        let counted = plans::aggregate(matched, key, vec![aggregate_call("count", vec![lit(1i64)])?.alias(&count.name)])?;
+        let repeated = self.call("eddy_merge_repeats", vec![Typed::new(Expr::Column(count), arrow::datatypes::DataType::Int64)])?;
+        self.push_step(PendingStep::Rows(plans::filter(counted, Some(repeated.expr))?));
+        Ok(())
+    }
+}

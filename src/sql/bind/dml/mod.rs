@@ -1,0 +1,200 @@
+//! INSERT, UPDATE, DELETE and MERGE, as queries that give the changed rows in storage order.
+//!
+//! MERGE, a data-modifying WITH query and a RETURNING list with subqueries or parameters are several steps over one snapshot.
+//! A later step scans the result of an earlier one.
+
+mod columns;
+mod conflict;
+pub(super) mod copy;
+mod insert;
+mod merge;
+pub(super) mod rows;
+mod short;
+mod update;
+
+pub(crate) use columns::{
+    add_generated, check_width, column_position, default_expr, insert_targets, parse_expr, stored_default, visible_column,
+};
+
+use super::Binder;
+use super::expr::Typed;
+use super::query::{Planned, QueryBinder, RowOrder, RowSet, origin, plans, refuse};
+use crate::encode::encode_expr;
+use crate::statement::{Bound, Compound, CompoundStep, Dml, DmlKind, Returning};
+use arrow::datatypes::{DataType, Field, Schema};
+use conflict::ConflictAction;
+use datafusion::common::DFSchema;
+use datafusion::logical_expr::{Expr, LogicalPlan, TableScan, Volatility};
+use eddyline_expr::bound::{BoundQuery, StepSource};
+use eddyline_expr::encode::column_name;
+use eddyline_expr::registry;
+use eddyline_expr::walk::Walk;
+use eddyline_protocol::Relation;
+use eddyline_types::{Error, ObjectId, Result};
+use sqlparser::ast::{Query, SelectItem, SetExpr, Statement};
+use std::sync::Arc;
+
+/// A change of one table, before the parameter types are final.
+pub(crate) struct Modification {
+    relation: Arc<Relation>,
+    kind: DmlKind,
+    plan: LogicalPlan,
+    /// The new row, the old one, or both.
+    values: Vec<Expr>,
+    numbered: Vec<(usize, ObjectId)>,
+    conflict: Option<ConflictAction>,
+    returning: Option<Returning>,
+}
+
+pub(crate) enum PendingStep {
+    Rows(LogicalPlan),
+    Modify(Box<Modification>),
+}
+
+impl Modification {
+    fn new(relation: &Arc<Relation>, kind: DmlKind, plan: LogicalPlan, values: Vec<Expr>) -> Self {
+        Modification { relation: relation.clone(), kind, plan, values, numbered: Vec::new(), conflict: None, returning: None }
+    }
+
+    fn finish(self, binder: &Binder<'_>, parameters: &[DataType]) -> Result<Dml> {
+        let Modification { relation, kind, plan, values, numbered, conflict, returning } = self;
+        let columns = relation.columns.iter().filter(|column| kind != DmlKind::Insert || !column.is_row_id()).cycle();
+        let fields: Vec<Field> =
+            columns.take(values.len()).map(|column| Field::new(&column.name, column.data_type.clone(), true)).collect();
+        let values = values.into_iter().enumerate().map(|(at, value)| value.alias(super::output::unique(&column_name(at), 0))).collect();
+        let plan = binder.decorrelated(plans::project(plan, values)?)?;
+        Ok(Dml {
+            relation: relation.id,
+            kind,
+            short: short::recognise(&plan, parameters, binder.context.catalog),
+            rows: BoundQuery { plan, output: Arc::new(Schema::new(fields)) },
+            parameters: parameters.to_vec(),
+            returning,
+            reads: binder.reads.borrow().iter().copied().collect(),
+            conflict: conflict.map(|action| action.encode(parameters)).transpose()?,
+            numbered,
+        })
+    }
+}
+
+/// The statement that a query's body is.
+pub(super) fn modification_in(query: &Query) -> Option<&Statement> {
+    match query.body.as_ref() {
+        SetExpr::Insert(statement) | SetExpr::Update(statement) | SetExpr::Delete(statement) | SetExpr::Merge(statement) => Some(statement),
+        _ => None,
+    }
+}
+
+pub(super) fn modifies(query: &Query) -> bool {
+    modification_in(query).is_some() || query.with.iter().flat_map(|with| &with.cte_tables).any(|cte| modification_in(&cte.query).is_some())
+}
+
+/// Binds a statement that changes rows, or a query with one in its WITH clause.
+pub(super) fn bind_modifying(binder: &Binder<'_>, statement: &Statement) -> Result<Bound> {
+    let (with, main) = match statement {
+        Statement::Query(query) => modification_in(query).map_or((None, statement), |main| (query.with.as_ref(), main)),
+        other => (None, other),
+    };
+    let ((steps, counted_from, result), parameters) = binder.infer(|binder| {
+        binder.steps = Some(Vec::new());
+        binder.nesting = usize::from(!matches!(main, Statement::Query(_)));
+        binder.with(with)?;
+        let before = binder.steps.as_ref().map_or(0, Vec::len);
+        let result = if let Statement::Query(query) = main { Some(binder.query(query)?) } else { binder.modify(main, before == 0)? };
+        let result = result.map(|rows| binder.result(rows)).transpose()?;
+        Ok((binder.steps.take().unwrap_or_default(), before, result))
+    })?;
+    let finish = |step: PendingStep| match step {
+        PendingStep::Modify(change) => change.finish(binder, &parameters).map(|dml| CompoundStep::Modify(Box::new(dml))),
+        PendingStep::Rows(plan) => {
+            let fields: Vec<Field> = plan.schema().fields().iter().map(|field| Field::clone(field).with_nullable(true)).collect();
+            Ok(CompoundStep::Rows(BoundQuery { plan: binder.decorrelated(plan)?, output: Arc::new(Schema::new(fields)) }))
+        }
+    };
+    let mut steps = steps.into_iter().map(finish).collect::<Result<Vec<_>>>()?;
+    let is_simple = steps.len() == 1 && result.is_none();
+    if let Some(CompoundStep::Modify(dml)) = steps.pop_if(|step| is_simple && matches!(step, CompoundStep::Modify(_))) {
+        return Ok(Bound::Dml(dml));
+    }
+    let command = match main {
+        Statement::Insert(_) => "INSERT",
+        Statement::Update(_) => "UPDATE",
+        Statement::Delete(_) => "DELETE",
+        Statement::Merge(_) => "MERGE",
+        _ => "SELECT",
+    };
+    let result = result.map(|rows| binder.planned(rows, Vec::new()).map(Planned::bound)).transpose()?;
+    let reads = binder.reads.borrow().iter().copied().collect();
+    Ok(Bound::Compound(Box::new(Compound { steps, counted_from, command, result, parameters, reads })))
+}
+
+/// Whether the writer can compute an expression from a changed row, without the query engine.
+fn is_of_row(expr: &Expr) -> bool {
+    !expr.has(|part| match part {
+        Expr::ScalarFunction(call) => call.func.signature().volatility == Volatility::Stable || registry::offered(call.name()).is_none(),
+        other => matches!(other, Expr::Placeholder(_)) || plans::subquery_of(other).is_some(),
+    })
+}
+
+fn encoded(items: &[(String, Expr)], schema: &DFSchema, relation: &Relation) -> Result<Returning> {
+    let exprs = items.iter().map(|(_, expr)| encode_expr(expr, schema)).collect::<Result<Vec<_>>>()?;
+    let fields = items.iter().zip(&exprs).map(|((name, expr), encoded)| {
+        let field = Field::new(name, encoded.data_type.clone(), true);
+        match expr.try_as_col().and_then(|column| schema.maybe_index_of_column(column)) {
+            Some(position) if !relation.columns[position].hidden => origin::from(field, relation, position),
+            _ => field,
+        }
+    });
+    Ok(Returning { output: Arc::new(Schema::new(fields.collect::<Vec<_>>())), exprs })
+}
+
+impl QueryBinder<'_> {
+    /// Adds a step and returns its number.
+    fn push_step(&mut self, step: PendingStep) -> usize {
+        let steps = self.steps.get_or_insert_default();
+        steps.push(step);
+        steps.len() - 1
+    }
+
+    /// Adds the steps of a statement. Returns its RETURNING rows, unless it `is_alone` and its one step returns them itself.
+    pub fn modify(&mut self, statement: &Statement, is_alone: bool) -> Result<Option<RowSet>> {
+        let ((mut change, name), list) = match statement {
+            Statement::Insert(insert) => (self.insert(insert)?, &insert.returning),
+            Statement::Update(update) => (self.update(update)?, &update.returning),
+            Statement::Delete(delete) => (self.delete(delete)?, &delete.returning),
+            Statement::Merge(merge) => return self.merge(merge).map(|()| None),
+            _ => return Err(Error::internal("a data-modifying statement was expected")),
+        };
+        let rows = list.as_deref().map(|list| self.returning(&mut change, &name, list, is_alone)).transpose()?;
+        self.push_step(PendingStep::Modify(Box::new(change)));
+        Ok(rows.flatten())
+    }
+
+    fn returning(&mut self, change: &mut Modification, name: &str, list: &[SelectItem], is_alone: bool) -> Result<Option<RowSet>> {
+        let relation = &change.relation;
+        let is_joined = change.kind != DmlKind::Insert && change.plan.schema().fields().len() > relation.columns.len();
+        let has_star = list.iter().any(|item| matches!(item, SelectItem::Wildcard(_)));
+        let hint = format!("RETURNING sees only the columns of {name}, not those of FROM or USING. All of them are {name}.*.");
+        refuse(&[(is_joined && has_star, "RETURNING * with FROM or USING")]).map_err(|e| e.with_hint(&hint))?;
+        let mut changed = self.stored(relation, name, false)?;
+        self.enter(&changed, "RETURNING");
+        let items = self.select_list(list).map_err(|e| if is_joined { e.with_hint(hint) } else { e })?;
+        self.leave();
+        let schema = changed.plan.schema().clone();
+        if is_alone && items.iter().all(|(_, value)| is_of_row(&value.expr)) {
+            let items =
+                items.into_iter().map(|(name, value): (String, Typed)| Ok((name, self.typed(value)?.expr))).collect::<Result<Vec<_>>>()?;
+            change.returning = Some(encoded(&items, &schema, relation)?);
+            return Ok(None);
+        }
+        // New rows have no row id yet.
+        let stored = relation.columns.iter().zip(plans::columns(&changed.plan));
+        let all: Vec<_> =
+            stored.map(|(c, value)| (c.name.clone(), if c.is_row_id() { Typed::literal(0i64).expr } else { value })).collect();
+        change.returning = Some(encoded(&all, &schema, relation)?);
+        if let LogicalPlan::TableScan(TableScan { source, .. }) = &mut changed.plan {
+            *source = Arc::new(StepSource { step: self.steps.as_ref().map_or(0, Vec::len), schema: relation.schema() });
+        }
+        self.project(changed.plan, items, RowOrder::default()).map(Some)
+    }
+}

@@ -1,0 +1,90 @@
+//! Statements whose rows come from one key, or from no table at all: computed without the query engine, which takes longer to plan than they take to run.
+
+use crate::bind::query::lookup;
+use crate::encode::encode_expr;
+use crate::statement::ShortRows;
+use arrow::datatypes::{DataType, Field, Schema};
+use datafusion::common::tree_node::Transformed;
+use datafusion::common::{Column, DFSchema};
+use datafusion::logical_expr::{Expr, LogicalPlan, Volatility};
+use eddyline_expr::CompiledExpr;
+use eddyline_expr::guard::guard_plan;
+use eddyline_expr::walk::Walk;
+use eddyline_protocol::Catalog;
+use std::sync::Arc;
+
+/// The rows of a plan, if they can be had this way.
+pub(crate) fn recognise(plan: &LogicalPlan, parameters: &[DataType], catalog: &Catalog) -> Option<ShortRows> {
+    let guarded = guard_plan(plan.clone()).ok()?;
+    let LogicalPlan::Projection(top) = &guarded else { return None };
+    let (mut exprs, mut node) = (top.expr.clone(), &top.input);
+    while let LogicalPlan::Projection(p) = node.as_ref() {
+        exprs = through(exprs, &|c| Some(p.expr[p.schema.index_of_column(c).ok()?].clone()))?;
+        node = &p.input;
+    }
+    let (read, below) = match node.as_ref() {
+        LogicalPlan::EmptyRelation(e) if e.produce_one_row => (None, DFSchema::empty()),
+        LogicalPlan::Values(v) if v.values.len() == 1 => {
+            exprs = through(exprs, &|c| Some(v.values[0][v.schema.index_of_column(c).ok()?].clone()))?;
+            (None, DFSchema::empty())
+        }
+        LogicalPlan::Filter(_) => {
+            // What is changed is read from the table itself.
+            let is_table = |l: &crate::statement::Lookup| catalog.relations.get(&l.relation).is_some_and(|r| r.index.is_none());
+            let read = lookup::recognise(node, catalog).filter(|l| l.whole_key && is_table(l))?;
+            (Some(read), node.schema().as_ref().clone())
+        }
+        _ => return None,
+    };
+    if !exprs.iter().all(is_plain) {
+        return None;
+    }
+    let fields: Vec<Field> = parameters.iter().enumerate().map(|(i, t)| Field::new(format!("p{}", i + 1), t.clone(), true)).collect();
+    let schema = below.join(&DFSchema::try_from_qualified_schema("__parameters", &Schema::new(fields)).ok()?).ok()?;
+    let input = schema.as_arrow().clone();
+    let compiled = exprs.into_iter().map(|e| {
+        let named = e.map_up(|e| {
+            Ok(match &e {
+                Expr::Placeholder(p) => {
+                    let name = p.id.replacen('$', "p", 1);
+                    Transformed::yes(Expr::Column(Column::new(Some("__parameters"), name)))
+                }
+                _ => Transformed::no(e),
+            })
+        });
+        CompiledExpr::compile(&encode_expr(&named.ok()?.data, &schema).ok()?.bytes, &input).ok()
+    });
+    Some(ShortRows { read, exprs: compiled.collect::<Option<Arc<[CompiledExpr]>>>()? })
+}
+
+/// Expressions over the columns of a node as expressions over those below it.
+fn through(exprs: Vec<Expr>, below: &dyn Fn(&Column) -> Option<Expr>) -> Option<Vec<Expr>> {
+    let mut found = true;
+    let one = |e: Expr| {
+        let replaced = e.map_up(|e| {
+            Ok(match &e {
+                Expr::Column(c) => match below(c) {
+                    Some(expr) => Transformed::yes(expr.unalias_nested().data),
+                    None => {
+                        found = false;
+                        Transformed::no(e)
+                    }
+                },
+                _ => Transformed::no(e),
+            })
+        });
+        replaced.ok().map(|t| t.data)
+    };
+    let exprs = exprs.into_iter().map(one).collect::<Option<Vec<_>>>()?;
+    found.then_some(exprs)
+}
+
+/// Whether an expression gives the same whenever it is computed, from its row alone.
+fn is_plain(expr: &Expr) -> bool {
+    !expr.has(|e| match e {
+        Expr::ScalarFunction(f) => f.func.signature().volatility != Volatility::Immutable,
+        Expr::ScalarSubquery(_) | Expr::Exists(_) | Expr::InSubquery(_) | Expr::SetComparison(_) | Expr::OuterReferenceColumn(..) => true,
+        Expr::AggregateFunction(_) | Expr::WindowFunction(_) | Expr::Unnest(_) | Expr::GroupingSet(_) => true,
+        _ => false,
+    })
+}

@@ -1,0 +1,333 @@
+//! Aggregates with PostgreSQL's types, built from few primitive ones. Views maintain `count`, `sum`, `min` and `max` incrementally, so
+//! whatever can be is expressed in those. The same expansion serves groups and window frames.
+
+use super::calls::{CallSyntax, as_fields, fields_of, types_of};
+use super::coercion::folded;
+use super::frames::BoundWindow;
+use super::{Typed, equality_key, pack, sort_key, unpack, when};
+use crate::bind::query::scope::CallKind;
+use crate::bind::query::{QueryBinder, plans, refuse};
+use arrow::datatypes::DataType;
+use datafusion::logical_expr::expr::{AggregateFunction, NullTreatment};
+use datafusion::logical_expr::type_coercion::functions::fields_with_udf;
+use datafusion::logical_expr::{Expr, SortExpr, lit};
+use eddyline_expr::functions::resolve::unknown;
+use eddyline_expr::pg_types::NUMERIC;
+use eddyline_expr::statistics::Statistic;
+use eddyline_expr::{casts, ordering, registry};
+use eddyline_types::{Error, Result, SqlState};
+use sqlparser::ast::OrderByExpr;
+
+/// The rows that a call aggregates.
+#[derive(Clone)]
+pub(super) struct AggregateInput {
+    /// The query that the call belongs to.
+    depth: usize,
+    pub distinct: bool,
+    pub filter: Option<Expr>,
+    pub ignores_nulls: bool,
+    order: Vec<SortExpr>,
+    window: Option<BoundWindow>,
+}
+
+impl AggregateInput {
+    fn filtered(&self, condition: Expr) -> Self {
+        AggregateInput { filter: Some(self.filter.clone().into_iter().fold(condition, Expr::and)), ..self.clone() }
+    }
+
+    fn unordered(&self) -> Self {
+        AggregateInput { order: Vec::new(), ..self.clone() }
+    }
+}
+
+fn canonical(name: &str) -> &str {
+    match name {
+        "variance" => "var_samp",
+        "every" => "bool_and",
+        "any_value" => "min",
+        "mean" => "avg",
+        "json_agg" => "jsonb_agg",
+        "json_object_agg" => "jsonb_object_agg",
+        "arg_max" => "max_by",
+        "arg_min" => "min_by",
+        "approx_count_distinct" => "approx_distinct",
+        "approx_percentile" => "approx_percentile_cont",
+        other => other,
+    }
+}
+
+pub(super) fn is_aggregate(name: &str, syntax: &CallSyntax<'_>) -> bool {
+    match canonical(name) {
+        "jsonb_agg" | "jsonb_object_agg" | "max_by" | "min_by" => true,
+        "rank" | "dense_rank" | "percent_rank" | "cume_dist" => !syntax.within_group.is_empty(),
+        other => registry::aggregate(other).is_some(),
+    }
+}
+
+pub(crate) fn aggregate_call(name: &str, args: Vec<Expr>) -> Result<Expr> {
+    Ok(registry::aggregate(name).ok_or_else(|| Error::internal(format!("{name} is not registered")))?.call(args))
+}
+
+fn is_exact(ty: &DataType) -> bool {
+    ty.is_integer() || ty.is_decimal()
+}
+
+impl QueryBinder<'_> {
+    pub(super) fn aggregate_function(&mut self, written: &str, args: Vec<Typed>, syntax: &CallSyntax<'_>) -> Result<Typed> {
+        let name = canonical(written);
+        let items = if syntax.within_group.is_empty() { syntax.order_by } else { syntax.within_group };
+        refuse(&[(syntax.over.is_some() && !items.is_empty(), "aggregate ORDER BY in a window function")])?;
+        let sorted = items.iter().map(|item| self.expr(&item.expr).and_then(|value| self.typed(value))).collect::<Result<Vec<_>>>()?;
+        let order = sorted.iter().zip(items).map(|(value, item)| sort_key(value.clone(), item)).collect::<Result<Vec<_>>>()?;
+        let filter = syntax.filter.map(|filter| self.condition(filter, "FILTER")).transpose()?;
+        let window = syntax.over.map(|over| self.window(over)).transpose()?;
+        let depth = self.owner(args.iter().chain(&sorted).map(|value| &value.expr).chain(&filter).collect());
+        let mut input = AggregateInput { depth, distinct: syntax.distinct, filter, ignores_nulls: syntax.ignores_nulls, order, window };
+        if !syntax.within_group.is_empty() {
+            refuse(&[(syntax.distinct || !syntax.order_by.is_empty(), "DISTINCT or ORDER BY together with WITHIN GROUP")])?;
+            return self.ordered_set(name, args, sorted, items, &input);
+        }
+        if input.distinct && !sorted.iter().all(|key| args.iter().any(|arg| arg.expr == key.expr)) {
+            let message = "in an aggregate with DISTINCT, ORDER BY expressions must appear in argument list";
+            return Err(Error::user(SqlState::INVALID_COLUMN_REFERENCE, message));
+        }
+        if !name.ends_with("_agg") && !name.ends_with("_value") {
+            input.order.clear();
+        } else if input.order.is_empty() && !input.distinct && input.window.is_none() {
+            input.order = self.rely_on(&self.levels[depth].order.clone());
+        }
+        self.aggregate_of(name, args, &input)
+    }
+
+    /// A call belongs to the innermost query whose columns it reads.
+    fn owner(&self, exprs: Vec<&Expr>) -> usize {
+        let mut owner = None;
+        for expr in exprs {
+            plans::visit(expr, &mut |part| {
+                if let Expr::Column(column) | Expr::OuterReferenceColumn(_, column) = part {
+                    owner = owner.max(self.visible_levels().find(|(_, level)| level.type_of(column).is_some()).map(|(depth, _)| depth));
+                }
+            });
+        }
+        owner.unwrap_or(self.levels.len() - 1)
+    }
+
+    fn aggregate_of(&mut self, name: &str, mut args: Vec<Typed>, input: &AggregateInput) -> Result<Typed> {
+        let is_statistic = Statistic::of(name).is_some() || name.starts_with("regr_") || name.starts_with("covar_") || name == "corr";
+        match (name, args.as_slice()) {
+            ("grouping", [_, ..]) => self.grouping(args, input),
+            ("count", []) => self.primitive(name, vec![Typed::literal(1i64)], input),
+            ("count", [value]) if ordering::needs_key(&value.ty) => {
+                let key = self.call("eddy_sort_key", args)?;
+                self.primitive(name, vec![key], input)
+            }
+            ("sum" | "avg", [_]) => self.total(name, args.remove(0), input),
+            ("min" | "max", [value]) if ordering::needs_key(&value.ty) => {
+                let extreme = self.primitive(name, vec![Typed::new(pack(value.expr.clone()), DataType::Binary)], input)?;
+                Ok(Typed::new(unpack(extreme.expr, &value.ty)?, value.ty.clone()))
+            }
+            ("min" | "max", [value]) => Ok(Typed { flavor: value.flavor.clone(), ..self.primitive(name, args, input)? }),
+            ("bool_and" | "bool_or", [value]) if value.is_untyped() => {
+                self.convert(args.remove(0), &DataType::Boolean).and_then(|value| self.primitive(name, vec![value], input))
+            }
+            ("array_agg", [_]) => self.collected(args.remove(0), input),
+            ("jsonb_agg", [_]) => self.collected(args.remove(0), input).and_then(|array| self.call("to_jsonb", vec![array])),
+            ("jsonb_object_agg", [_, _]) => {
+                // Repeated pairs change nothing.
+                let input = &AggregateInput { distinct: false, ..input.clone() };
+                let key = self.convert(args.remove(0), &DataType::Utf8)?;
+                let arrays = vec![self.collected(key, input)?, self.collected(args.remove(0), input)?];
+                self.call("eddy_jsonb_object", arrays)
+            }
+            ("string_agg", [_, _]) => self.concatenated(args.remove(0), args.remove(0), input),
+            ("max_by" | "min_by", [_, _]) if input.window.is_none() => {
+                let key = equality_key(self.typed(args.remove(1))?);
+                let order = vec![key.clone().sort(name == "min_by", false)];
+                self.primitive("first_value", args, &AggregateInput { order, ..input.filtered(key.is_not_null()) })
+            }
+            _ if is_statistic => self.statistic(name, args, input),
+            _ => self.primitive(name, args, input),
+        }
+    }
+
+    /// One call of a function of the engine.
+    fn primitive(&mut self, name: &str, args: Vec<Typed>, input: &AggregateInput) -> Result<Typed> {
+        let written = types_of(&args);
+        let mismatch = || unknown(name, &written);
+        let function = registry::aggregate(name).ok_or_else(mismatch)?;
+        let args = args.into_iter().map(|arg| self.typed(arg)).collect::<Result<Vec<_>>>()?;
+        let fields = fields_with_udf(&fields_of(&args), function.as_ref()).map_err(|_| mismatch())?;
+        let ty = function.return_field(&fields).map_err(|_| mismatch())?.data_type().clone();
+        let args = as_fields(args, &fields);
+        let value = match &input.window {
+            Some(window) => self.over_frames(function.into(), args, ty, window, Some(input), input.ignores_nulls)?,
+            None => {
+                let (filter, nulls) = (input.filter.clone().map(Box::new), input.ignores_nulls.then_some(NullTreatment::IgnoreNulls));
+                let call =
+                    Expr::AggregateFunction(AggregateFunction::new_udf(function, args, input.distinct, filter, input.order.clone(), nulls));
+                let call = self.levels[input.depth].localize(call)?;
+                self.levels[input.depth].check_calls(&call, "aggregate function arguments")?;
+                self.hoist(input.depth, CallKind::Aggregate, name, call, ty)?
+            }
+        };
+        self.in_sql_type(value)
+    }
+
+    fn grouping(&mut self, keys: Vec<Typed>, input: &AggregateInput) -> Result<Typed> {
+        refuse(&[(input.distinct || input.filter.is_some() || input.window.is_some(), "GROUPING with DISTINCT, FILTER or OVER")])?;
+        if keys.len() > 31 {
+            return Err(Error::user(SqlState("54023"), "GROUPING must have fewer than 32 arguments"));
+        }
+        let mut mask = lit(0);
+        for (bit, key) in keys.into_iter().rev().enumerate() {
+            let key = self.levels[input.depth].localize(key.expr)?;
+            let is_absent = self.hoist(input.depth, CallKind::Grouping, "grouping", key, DataType::Boolean)?;
+            mask = mask + when(is_absent.expr, lit(1i32 << bit), Some(lit(0)));
+        }
+        Ok(Typed::new(mask, DataType::Int32))
+    }
+
+    /// `sum` and `avg`. Exact numbers are summed in a type that cannot overflow.
+    fn total(&mut self, name: &str, value: Typed, input: &AggregateInput) -> Result<Typed> {
+        let wide = match value.ty {
+            DataType::Interval(_) => return self.interval_total(name, value, input),
+            DataType::Float32 if name == "sum" => {
+                return self.primitive(name, vec![value], input).and_then(|sum| self.convert(sum, &DataType::Float32));
+            }
+            DataType::Float32 | DataType::Float64 => return self.primitive(name, vec![value], input),
+            DataType::Int16 | DataType::Int32 if name == "sum" => DataType::Int64,
+            DataType::Decimal128(..=28, scale) => DataType::Decimal128(38, scale),
+            DataType::Decimal128(_, scale) | DataType::Decimal256(_, scale) => DataType::Decimal256(76, scale),
+            DataType::Null => return self.convert(value, &NUMERIC).and_then(|value| self.total(name, value, input)),
+            _ if value.ty.is_integer() => DataType::Decimal128(38, 0),
+            _ => return Err(unknown(name, &[value.ty])),
+        };
+        let sum = self.primitive("sum", vec![Typed::new(casts::widen(value.expr.clone(), &value.ty, &wide), wide)], input)?;
+        if name == "sum" { Ok(sum) } else { self.primitive("count", vec![value], input).and_then(|count| self.operator("/", sum, count)) }
+    }
+
+    fn interval_total(&mut self, name: &str, value: Typed, input: &AggregateInput) -> Result<Typed> {
+        refuse(&[(input.distinct, "sum or avg of DISTINCT intervals")])?;
+        let mut sums = Vec::new();
+        for field in ["eddy_interval_months", "eddy_interval_days", "eddy_interval_micros"] {
+            let sum = self.call(field, vec![value.clone()]).and_then(|field| self.total("sum", field, input))?;
+            sums.push(self.convert(sum, &DataType::Int64)?);
+        }
+        sums.push(if name == "sum" { Typed::literal(1i64) } else { self.primitive("count", vec![value], input)? });
+        self.call("eddy_interval_quotient", sums)
+    }
+
+    fn statistic(&mut self, name: &str, args: Vec<Typed>, input: &AggregateInput) -> Result<Typed> {
+        if !args.iter().all(|arg| arg.is_untyped() || arg.ty.is_numeric()) {
+            return Err(unknown(name, &types_of(&args)));
+        }
+        // Distinct values may have the same square.
+        if let (Some(statistic), [value]) = (Statistic::of(name).filter(|_| !input.distinct), args.as_slice())
+            && is_exact(&value.ty)
+        {
+            let number = self.convert(value.clone(), &NUMERIC)?;
+            let square = self.operator("*", number.clone(), number.clone())?;
+            let sums = vec![self.primitive("count", args, input)?, self.total("sum", number, input)?, self.total("sum", square, input)?];
+            return self.apply(&statistic.function(), sums);
+        }
+        let mut args = args.into_iter().map(|arg| self.convert(arg, &DataType::Float64)).collect::<Result<Vec<_>>>()?;
+        if name == "regr_count" && args.len() == 2 && !input.distinct {
+            let pairs = input.filtered(args.remove(1).expr.is_not_null());
+            return self.primitive("count", args, &pairs);
+        }
+        self.primitive(name, args, input)
+    }
+
+    /// The values in one array. Distinct ones are sorted, as in PostgreSQL.
+    fn collected(&mut self, value: Typed, input: &AggregateInput) -> Result<Typed> {
+        let value = self.displayed(value)?;
+        if input.distinct { self.sorted(value, input) } else { self.primitive("array_agg", vec![value], input) }
+    }
+
+    /// The values in the order of the first key, which is the value itself.
+    fn sorted(&mut self, value: Typed, input: &AggregateInput) -> Result<Typed> {
+        let (descending, nulls_first) = input.order.first().map_or((false, false), |key| (!key.asc, key.nulls_first));
+        let array = self.primitive("array_agg", vec![value], &input.unordered())?;
+        self.call("eddy_sorted", vec![array, Typed::literal(descending), Typed::literal(nulls_first), Typed::literal(input.distinct)])
+    }
+
+    fn concatenated(&mut self, value: Typed, delimiter: Typed, input: &AggregateInput) -> Result<Typed> {
+        let ty = if value.ty == DataType::Binary { DataType::Binary } else { DataType::Utf8 };
+        let (value, delimiter) = (self.convert(value, &ty)?, folded(self.convert(delimiter, &ty)?)?);
+        if delimiter.text().is_some() && !input.distinct && input.window.is_none() {
+            return self.primitive("string_agg", vec![value, delimiter], input);
+        }
+        let varies = delimiter.expr.any_column_refs() || delimiter.expr.contains_outer();
+        refuse(&[(varies && input.distinct, "string_agg(DISTINCT ...) with a delimiter that varies")])?;
+        let delimiters = if varies { self.collected(delimiter, input)? } else { self.array(vec![delimiter])? };
+        self.collected(value, input).and_then(|values| self.call("eddy_joined", vec![values, delimiters]))
+    }
+
+    fn ordered_set(
+        &mut self,
+        name: &str,
+        mut direct: Vec<Typed>,
+        mut sorted: Vec<Typed>,
+        items: &[OrderByExpr],
+        input: &AggregateInput,
+    ) -> Result<Typed> {
+        match (name, direct.as_slice(), sorted.as_slice()) {
+            ("rank" | "dense_rank" | "percent_rank" | "cume_dist", ..) if direct.len() == items.len() => {
+                self.hypothetical(name, direct, sorted, input)
+            }
+            ("percentile_cont" | "percentile_disc", [_], [_]) => self.percentile(name, direct.remove(0), sorted.remove(0), input),
+            ("mode", [], [value]) if ordering::needs_key(&value.ty) => {
+                let packed = self.primitive(name, vec![Typed::new(pack(value.expr.clone()), DataType::Binary)], input)?;
+                Ok(Typed::new(unpack(packed.expr, &value.ty)?, value.ty.clone()))
+            }
+            _ if registry::aggregate(name).is_some_and(|function| !function.supports_within_group_clause()) => Err(Error::user(
+                SqlState::WRONG_OBJECT_TYPE,
+                format!("{name} is not an ordered-set aggregate, so it cannot have WITHIN GROUP"),
+            )),
+            _ => self.primitive(name, [sorted, direct].concat(), input),
+        }
+    }
+
+    fn percentile(&mut self, name: &str, fraction: Typed, mut value: Typed, input: &AggregateInput) -> Result<Typed> {
+        if name == "percentile_cont" && !matches!(value.ty, DataType::Interval(_)) {
+            if !value.ty.is_numeric() {
+                return Err(unknown(name, &[fraction.ty, value.ty]));
+            }
+            value = self.convert(value, &DataType::Float64)?;
+        }
+        let is_single = fraction.element_type().is_none();
+        let fraction =
+            folded(self.convert(fraction, &if is_single { DataType::Float64 } else { DataType::new_list(DataType::Float64, true) })?)?;
+        // The engine's functions return one value per group instead of all, which a view would store.
+        if (lit(0f64)..=lit(1f64)).contains(&fraction.expr) && !ordering::needs_key(&value.ty) {
+            return self.primitive(name, vec![value, fraction], input);
+        }
+        let values = self.sorted(value.clone(), &input.filtered(value.expr.is_not_null()))?;
+        let fractions = if is_single { self.array(vec![fraction])? } else { fraction };
+        let all = self.call(&format!("eddy_{name}"), vec![values, fractions])?;
+        if is_single { self.call("eddy_element", vec![all, Typed::literal(1)]) } else { Ok(all) }
+    }
+
+    /// The rank that a row would have, from the number of rows that sort before it.
+    fn hypothetical(&mut self, name: &str, row: Vec<Typed>, sorted: Vec<Typed>, input: &AggregateInput) -> Result<Typed> {
+        let mut is_counted = lit(name == "cume_dist");
+        for ((value, given), key) in sorted.iter().zip(row).zip(&input.order).rev() {
+            let mut pair = self.comparable("<", vec![value.clone(), given])?;
+            let (given, value) = (pair.remove(1), pair.remove(0));
+            let by_null = if key.nulls_first { value.clone().is_null() } else { given.clone().is_null() };
+            let is_before = if key.asc { value.clone().lt(given.clone()) } else { value.clone().gt(given.clone()) };
+            let is_peer = datafusion::logical_expr::binary_expr(value, datafusion::logical_expr::Operator::IsNotDistinctFrom, given);
+            is_counted = when(is_peer, is_counted, Some(is_before.or(by_null)));
+        }
+        let (all, distinct) = (input.unordered(), name == "dense_rank");
+        let counted =
+            if distinct { vec![self.row(sorted.into_iter().map(|value| ("key".to_owned(), value)).collect())?] } else { Vec::new() };
+        let before = self.aggregate_of("count", counted, &AggregateInput { distinct, ..all.filtered(is_counted) })?;
+        if name == "rank" || distinct {
+            return self.operator("+", before, Typed::literal(1));
+        }
+        let (rows, itself) = (self.aggregate_of("count", Vec::new(), &all)?, Typed::literal(f64::from(name == "cume_dist")));
+        let (before, rows) = (self.operator("+", before, itself.clone())?, self.operator("+", rows, itself)?);
+        self.call("greatest", vec![rows, Typed::literal(1)]).and_then(|rows| self.operator("/", before, rows))
+    }
+}

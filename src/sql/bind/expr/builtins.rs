@@ -1,0 +1,157 @@
+//! Built-in functions that the binder expands or types itself: conditionals, casts written as calls, and what depends on the time zone.
+
+use super::coercion::folded;
+use super::{Flavor, Typed, null, pack, unpack, when};
+use crate::bind::query::QueryBinder;
+use arrow::datatypes::DataType;
+use eddyline_expr::functions::type_name;
+use eddyline_expr::functions::types::Type;
+use eddyline_expr::pg_types::{NUMERIC, TIMESTAMP};
+use eddyline_expr::{ordering, registry};
+use eddyline_types::{Error, Result, sql_types};
+use std::mem::take;
+
+impl QueryBinder<'_> {
+    /// `None`: the registry has the function; its arguments may have been converted.
+    pub(super) fn builtin(&mut self, name: &str, args: &mut Vec<Typed>) -> Result<Option<Typed>> {
+        self.type_arguments(name, args)?;
+        Ok(Some(match (name, args.as_slice()) {
+            ("coalesce" | "greatest" | "least", [_, ..]) => self.choice(name, take(args))?,
+            ("nullif", [_, _]) => self.null_if(args.remove(0), args.remove(0))?,
+            ("mod", [_, _]) => self.operator("%", args.remove(0), args.remove(0))?,
+            ("make_array", _) => self.array(take(args))?,
+            ("pg_typeof", [value]) => Typed::literal(match value.flavor {
+                Flavor::Char(_) => "character".to_owned(),
+                Flavor::ObjectId(kind) => kind.to_owned(),
+                _ => type_name(&value.ty),
+            }),
+            ("date" | "text" | "bool" | "int2" | "int4" | "int8" | "float4" | "float8" | "name" | "timestamptz" | "uuid", [_]) => {
+                self.convert(args.remove(0), &sql_types::parse_name(name).ok_or_else(|| Error::internal("an unknown type"))?)?
+            }
+            ("round" | "trunc", [_, _]) => self.rounded(name, args.remove(0), folded(args.remove(0))?)?,
+            ("scale", [value]) if value.ty.is_decimal() || value.ty.is_integer() => {
+                let text = self.convert(args.remove(0), &DataType::Utf8)?;
+                let fraction = self.call("split_part", vec![text, Typed::literal("."), Typed::literal(2)])?;
+                self.call("length", vec![fraction])?
+            }
+            _ => return self.set_function(name, args).transpose().or_else(|| self.time_function(name, args).transpose()).transpose(),
+        }))
+    }
+
+    /// Gives untyped arguments a type where the function has no list of overloads, and `char(n)` its padding where that shows.
+    fn type_arguments(&mut self, name: &str, args: &mut [Typed]) -> Result<()> {
+        let types: &[Type] = match (name, args.len()) {
+            ("round" | "trunc" | "ceil" | "ceiling" | "floor", 1) => &[Type::Float8],
+            ("round" | "trunc", 2) => &[Type::Numeric, Type::Int4],
+            ("timezone" | "date_trunc" | "date_part" | "eddy_extract", _) => &[Type::Text, Type::Timestamptz],
+            ("justify_interval", 1) => &[Type::Interval],
+            ("format_type", 2) => &[Type::Int4, Type::Int4],
+            _ => &[],
+        };
+        for (arg, to) in args.iter_mut().zip(types).filter(|(arg, _)| arg.is_untyped()) {
+            *arg = self.convert(arg.clone(), &to.arrow())?;
+        }
+        if matches!(name, "~" | "~*" | "!~" | "!~*" | "similar_to" | "octet_length" | "concat" | "concat_ws" | "format") {
+            for arg in args.iter_mut().filter(|arg| matches!(arg.flavor, Flavor::Char(_))) {
+                *arg = self.padded(arg.clone())?;
+            }
+        }
+        Ok(())
+    }
+
+    fn choice(&mut self, name: &str, args: Vec<Typed>) -> Result<Typed> {
+        let mut args = self.unify(&name.to_uppercase(), args)?;
+        let (ty, flavor) = (args[0].ty.clone(), args[0].flavor.clone());
+        let function = registry::scalar(name).ok_or_else(|| Error::internal(format!("{name} is not registered")))?;
+        let expr = match args.len() {
+            1 => args.remove(0).expr,
+            _ if name != "coalesce" && ordering::needs_key(&ty) => {
+                unpack(function.call(args.into_iter().map(|arg| pack(arg.expr)).collect()), &ty)?
+            }
+            _ => function.call(args.into_iter().map(|arg| arg.expr).collect()),
+        };
+        Ok(Typed { expr, ty, flavor })
+    }
+
+    fn null_if(&mut self, value: Typed, other: Typed) -> Result<Typed> {
+        let equal = self.operator("=", value.clone(), other.clone())?;
+        let both = self.unify("NULLIF", vec![value.clone(), other])?;
+        // The first argument keeps its type unless the comparison converts it.
+        let is_kept = (value.ty.is_integer() && both[0].ty.is_integer()) || (value.ty.is_decimal() && both[0].ty.is_decimal());
+        let result = if is_kept { value } else { both[0].clone() };
+        if result.ty == both[0].ty && !ordering::needs_key(&result.ty) {
+            return self.registered("nullif", both);
+        }
+        Ok(Typed { expr: when(equal.expr, null(&result.ty)?, Some(result.expr)), ..result })
+    }
+
+    /// With a constant number of digits the result has that scale, so that it prints trailing zeros.
+    fn rounded(&mut self, name: &str, value: Typed, digits: Typed) -> Result<Typed> {
+        let scale = digits.integer();
+        let result = self.registered(name, vec![value, digits])?;
+        match scale {
+            Some(scale @ 1..38) if result.ty == NUMERIC => self.convert(result, &DataType::Decimal256(76, scale as i8)),
+            _ => Ok(result),
+        }
+    }
+
+    fn time_function(&mut self, name: &str, args: &mut Vec<Typed>) -> Result<Option<Typed>> {
+        let clock = match name {
+            "current_timestamp" | "transaction_timestamp" | "statement_timestamp" | "clock_timestamp" => Some(Type::Timestamptz),
+            "localtimestamp" => Some(Type::Timestamp),
+            "localtime" | "current_time" => Some(Type::Time),
+            "current_date" => Some(Type::Date),
+            _ => None,
+        };
+        if let Some(to) = clock.filter(|_| args.len() <= 1 && args.iter().all(|digits| digits.integer().is_some())) {
+            let now = self.registered("now", Vec::new()).and_then(|now| self.convert(now, &to.arrow()))?;
+            return self.with_precision(now, args.first().and_then(Typed::integer).map(i64::unsigned_abs)).map(Some);
+        }
+        match (name, args.as_slice()) {
+            ("date_trunc", [_, _, _]) => return self.registered("eddy_date_trunc", take(args)).map(Some),
+            ("age", [_]) => args.insert(0, self.call("current_date", Vec::new())?),
+            ("timezone" | "date_trunc", [_, day]) if day.ty == DataType::Date32 => {
+                args[1] = self.convert(day.clone(), &Type::Timestamptz.arrow())?
+            }
+            ("date_trunc", [_, time]) if matches!(time.ty, DataType::Time64(_)) => {
+                args[1] = self.convert(time.clone(), &Type::Interval.arrow())?
+            }
+            _ => {}
+        }
+        if name == "timezone" && args.first().is_some_and(|zone| matches!(zone.ty, DataType::Interval(_))) {
+            // An interval counts east of Greenwich, the text of an offset west.
+            let west = self.operator("*", args[0].clone(), Typed::literal(-1))?;
+            args[0] = self.convert(west, &DataType::Utf8)?;
+        }
+        self.binder.zone.clone().map_or(Ok(None), |zone| self.zoned_function(name, args, Typed::literal(&*zone)))
+    }
+
+    /// The plan names the session's zone, so a view goes on using it.
+    fn zoned_function(&mut self, name: &str, args: &mut Vec<Typed>, zone: Typed) -> Result<Option<Typed>> {
+        let is_instant = |value: &Typed| matches!(value.ty, DataType::Timestamp(_, Some(_)) | DataType::Date32);
+        let zoned = match (name, args.as_slice()) {
+            ("date_trunc", [_, time]) if is_instant(time) => "eddy_date_trunc",
+            ("to_char", [time, _]) if is_instant(time) => "eddy_to_char",
+            ("to_timestamp", [_, _]) => "eddy_to_timestamp",
+            ("make_timestamptz", [_, _, _, _, _, _]) => {
+                return self
+                    .registered("make_timestamp", take(args))
+                    .and_then(|local| self.convert(local, &Type::Timestamptz.arrow()))
+                    .map(Some);
+            }
+            ("date_part" | "eddy_extract", [_, time]) => {
+                args[1] = self.in_session_zone(time.clone())?;
+                return Ok(None);
+            }
+            ("age", _) => {
+                for time in args.iter_mut().filter(|time| is_instant(time)) {
+                    *time = self.convert(time.clone(), &TIMESTAMP)?;
+                }
+                return Ok(None);
+            }
+            _ => return Ok(None),
+        };
+        args.push(zone);
+        self.registered(zoned, take(args)).map(Some)
+    }
+}

@@ -1,0 +1,296 @@
+//! Function calls: their syntax, which kind of function a name means, and overload resolution.
+
+use super::{Flavor, Typed};
+use crate::bind::names::{SYSTEM_SCHEMAS, folded};
+use crate::bind::output;
+use crate::bind::query::{QueryBinder, refuse, unsupported};
+use arrow::datatypes::{DataType, Field, FieldRef};
+use datafusion::error::DataFusionError;
+use datafusion::logical_expr::type_coercion::functions::fields_with_udf;
+use datafusion::logical_expr::{Expr, ReturnFieldArgs, ScalarUDF, cast};
+use eddyline_expr::errors::from_datafusion;
+use eddyline_expr::functions::resolve::unknown;
+use eddyline_expr::functions::types::Type;
+use eddyline_expr::{functions, registry};
+use eddyline_types::sql_types::JSONB;
+use eddyline_types::{Error, Result, SqlState};
+use sqlparser::ast::{self, Expr as Sql, FunctionArg, FunctionArgExpr, FunctionArgumentClause, FunctionArguments, OrderByExpr};
+use std::borrow::Cow;
+use std::sync::Arc;
+
+/// The parts of a call that PostgreSQL has, and IGNORE NULLS.
+#[derive(Default)]
+pub(super) struct CallSyntax<'a> {
+    pub args: &'a [FunctionArg],
+    pub is_star: bool,
+    pub distinct: bool,
+    pub order_by: &'a [OrderByExpr],
+    pub within_group: &'a [OrderByExpr],
+    pub filter: Option<&'a Sql>,
+    pub over: Option<&'a ast::WindowType>,
+    pub ignores_nulls: bool,
+}
+
+impl<'a> CallSyntax<'a> {
+    fn of(call: &'a ast::Function) -> Result<Self> {
+        let ast::Function { name: _, uses_odbc_syntax: _, parameters, args, filter, null_treatment, over, within_group } = call;
+        refuse(&[(*parameters != FunctionArguments::None, "a second argument list")])?;
+        let ignores_nulls = *null_treatment == Some(ast::NullTreatment::IgnoreNulls);
+        let mut syntax =
+            CallSyntax { within_group, filter: filter.as_deref(), over: over.as_ref(), ignores_nulls, ..CallSyntax::default() };
+        let ast::FunctionArgumentList { duplicate_treatment, args, clauses } = match args {
+            FunctionArguments::None => return Ok(syntax),
+            FunctionArguments::Subquery(_) => {
+                return Err(Error::user(SqlState::SYNTAX_ERROR, "a subquery as an argument needs its own parentheses"));
+            }
+            FunctionArguments::List(list) => list,
+        };
+        syntax.distinct = *duplicate_treatment == Some(ast::DuplicateTreatment::Distinct);
+        syntax.is_star = matches!(args.as_slice(), [FunctionArg::Unnamed(FunctionArgExpr::Wildcard)]);
+        syntax.args = if syntax.is_star { &[] } else { args };
+        for clause in clauses {
+            match clause {
+                FunctionArgumentClause::OrderBy(items) => syntax.order_by = items,
+                FunctionArgumentClause::IgnoreOrRespectNulls(how) => syntax.ignores_nulls = *how == ast::NullTreatment::IgnoreNulls,
+                other => return Err(unsupported(format!("{other} in a function call"))),
+            }
+        }
+        Ok(syntax)
+    }
+
+    /// The first part that only aggregates take.
+    pub fn aggregate_part(&self) -> Option<&'static str> {
+        let parts = [
+            (self.is_star, "*"),
+            (self.distinct, "DISTINCT"),
+            (!self.order_by.is_empty(), "ORDER BY"),
+            (!self.within_group.is_empty(), "WITHIN GROUP"),
+            (self.filter.is_some(), "FILTER"),
+        ];
+        parts.into_iter().find(|(present, _)| *present).map(|(_, part)| part)
+    }
+
+    fn check_scalar(&self, name: &str) -> Result<()> {
+        match self.aggregate_part().or(self.over.map(|_| "OVER")).or(self.ignores_nulls.then_some("IGNORE NULLS")) {
+            Some(part) => Err(not_an_aggregate(part, name)),
+            None => Ok(()),
+        }
+    }
+}
+
+pub(super) fn not_an_aggregate(part: &str, name: &str) -> Error {
+    Error::user(SqlState::WRONG_OBJECT_TYPE, format!("{part} specified, but {name} is not an aggregate function"))
+}
+
+pub(crate) fn call_syntax(name: ast::ObjectName, args: Vec<FunctionArg>) -> ast::Function {
+    let args = FunctionArguments::List(ast::FunctionArgumentList { duplicate_treatment: None, args, clauses: Vec::new() });
+    let (parameters, within_group) = (FunctionArguments::None, Vec::new());
+    ast::Function { name, uses_odbc_syntax: false, parameters, args, filter: None, null_treatment: None, over: None, within_group }
+}
+
+/// An argument and its name.
+fn argument(arg: &FunctionArg) -> Result<(Option<String>, Cow<'_, Sql>)> {
+    let invalid = || Error::user(SqlState::SYNTAX_ERROR, format!("syntax error at or near \"{arg}\""));
+    let (name, value) = match arg {
+        FunctionArg::Unnamed(value) => (None, value),
+        FunctionArg::Named { name, arg, operator: _ } | FunctionArg::ExprNamed { name: Sql::Identifier(name), arg, operator: _ } => {
+            (Some(folded(name)), arg)
+        }
+        FunctionArg::ExprNamed { .. } => return Err(invalid()),
+    };
+    match value {
+        FunctionArgExpr::Expr(expr) => Ok((name, Cow::Borrowed(expr))),
+        FunctionArgExpr::QualifiedWildcard(table) => {
+            Ok((name, Cow::Owned(Sql::QualifiedWildcard(table.clone(), ast::helpers::attached_token::AttachedToken::empty()))))
+        }
+        FunctionArgExpr::Wildcard | FunctionArgExpr::WildcardWithOptions(_) => Err(invalid()),
+    }
+}
+
+fn no_such_parameter(function: &str, name: &str) -> Error {
+    Error::user(SqlState::UNDEFINED_FUNCTION, format!("function {function} has no argument \"{name}\""))
+}
+
+/// The arguments of a construct that looks like a call.
+pub(crate) fn plain_arguments(call: &ast::Function) -> Result<Vec<Sql>> {
+    let (syntax, function) = (CallSyntax::of(call)?, call.name.to_string());
+    syntax.check_scalar(&function)?;
+    let positional = |arg: &FunctionArg| match argument(arg)? {
+        (None, value) => Ok(value.into_owned()),
+        (Some(name), _) => Err(no_such_parameter(&function, &name)),
+    };
+    syntax.args.iter().map(positional).collect()
+}
+
+/// The parameters of the built-in functions that name them, with their defaults as SQL.
+fn named_parameters(function: &str) -> Vec<(&'static str, Option<&'static str>)> {
+    match function {
+        "make_interval" => ["years", "months", "weeks", "days", "hours", "mins", "secs"].map(|name| (name, Some("0"))).into(),
+        "make_date" => ["year", "month", "day"].map(|name| (name, None)).into(),
+        "jsonb_set" => vec![("jsonb_in", None), ("path", None), ("replacement", None), ("create_if_missing", Some("true"))],
+        "jsonb_insert" => vec![("jsonb_in", None), ("path", None), ("replacement", None), ("insert_after", Some("false"))],
+        _ if function.starts_with("jsonb_path_") => {
+            vec![("target", None), ("path", None), ("vars", Some("'{}'")), ("silent", Some("false"))]
+        }
+        _ => Vec::new(),
+    }
+}
+
+pub(super) fn types_of(args: &[Typed]) -> Vec<DataType> {
+    args.iter().map(|arg| arg.ty.clone()).collect()
+}
+
+pub(super) fn fields_of(args: &[Typed]) -> Vec<FieldRef> {
+    args.iter().map(|arg| Arc::new(Field::new("", arg.ty.clone(), true))).collect()
+}
+
+/// The arguments in the types that a DataFusion signature asks for.
+pub(super) fn as_fields(args: Vec<Typed>, fields: &[FieldRef]) -> Vec<Expr> {
+    let one =
+        |(arg, field): (Typed, &FieldRef)| if arg.ty == *field.data_type() { arg.expr } else { cast(arg.expr, field.data_type().clone()) };
+    args.into_iter().zip(fields).map(one).collect()
+}
+
+impl QueryBinder<'_> {
+    pub(super) fn function_call(&mut self, call: &ast::Function) -> Result<Typed> {
+        let qualified = self.binder.qualified(&call.name)?;
+        let name = qualified.name.as_str();
+        match (name, &call.args) {
+            ("array", FunctionArguments::Subquery(query)) => return self.query(query).and_then(|rows| self.array_of(rows)),
+            ("row", _) => return self.row_constructor(&plain_arguments(call)?),
+            _ => {}
+        }
+        let syntax = CallSyntax::of(call)?;
+        if let Some(function) = self.binder.called(&call.name, syntax.args.len())? {
+            return syntax.check_scalar(name).and_then(|()| self.function_value(&function, syntax.args));
+        }
+        if let [fixed @ .., FunctionArg::Unnamed(FunctionArgExpr::Expr(Sql::Prefixed { prefix, value }))] = syntax.args
+            && prefix.value == "VARIADIC"
+        {
+            syntax.check_scalar(name)?;
+            return self.arguments(name, fixed, &[]).and_then(|fixed| self.variadic(name, fixed, value));
+        }
+        let is_positional = syntax.args.iter().all(|arg| matches!(arg, FunctionArg::Unnamed(_)));
+        let references = self.level().references.len();
+        let args = self.arguments(name, syntax.args, &if is_positional { Vec::new() } else { named_parameters(name) })?;
+        if let Some(schema) = qualified.schema.as_deref().filter(|schema| !SYSTEM_SCHEMAS.contains(schema)) {
+            return Err(unknown(&format!("{schema}.{name}"), &types_of(&args)));
+        }
+        let is_window = registry::window(name).is_some() && syntax.within_group.is_empty() && !name.starts_with("eddy_");
+        match syntax.over {
+            Some(over) if is_window => self.window_function(name, args, &syntax, over),
+            _ if super::aggregates::is_aggregate(name, &syntax) => {
+                if syntax.over.is_none() {
+                    self.level().references.truncate(references);
+                }
+                self.aggregate_function(name, args, &syntax)
+            }
+            None if is_window => Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("window function {name} requires an OVER clause"))),
+            _ => self.call(name, args).and_then(|value| syntax.check_scalar(name).map(|()| value)),
+        }
+    }
+
+    /// Binds arguments and puts them in the order of `parameters`, which are names with optional defaults.
+    pub(super) fn arguments(&mut self, function: &str, args: &[FunctionArg], parameters: &[(&str, Option<&str>)]) -> Result<Vec<Typed>> {
+        let mut values: Vec<Option<Typed>> = vec![None; args.len().max(parameters.len())];
+        for (position, arg) in args.iter().enumerate() {
+            let (name, written) = argument(arg)?;
+            let find =
+                |name: String| parameters.iter().position(|(known, _)| *known == name).ok_or_else(|| no_such_parameter(function, &name));
+            if values[name.map_or(Ok(position), find)?].replace(self.expr(&written)?).is_some() {
+                return Err(Error::user(SqlState::SYNTAX_ERROR, format!("an argument of {function} is given more than once")));
+            }
+        }
+        let complete = |(at, value): (usize, Option<Typed>)| match (value, parameters.get(at).copied().unwrap_or_default()) {
+            (Some(value), _) => Ok(value),
+            (None, (_, Some(default))) => self.expr(&crate::bind::parse_stored_expr(default)?),
+            (None, (name, None)) => {
+                Err(Error::user(SqlState::UNDEFINED_FUNCTION, format!("function {function} needs argument \"{name}\"")))
+            }
+        };
+        values.into_iter().enumerate().map(complete).collect()
+    }
+
+    fn variadic(&mut self, name: &str, mut args: Vec<Typed>, array: &Sql) -> Result<Typed> {
+        if let Sql::Array(ast::Array { elem, named: _ }) = array {
+            args.extend(self.exprs(elem)?);
+            return self.call(name, args);
+        }
+        let array = self.expr(array)?;
+        match (name, args.pop(), args.is_empty()) {
+            ("concat", None, _) => self.call("array_to_string", vec![array, Typed::literal("")]),
+            ("concat_ws", Some(separator), true) => self.call("array_to_string", vec![array, separator]),
+            ("jsonb_extract_path" | "json_extract_path", Some(json), true) => self.call("#>", vec![json, array]),
+            ("jsonb_extract_path_text" | "json_extract_path_text", Some(json), true) => self.call("#>>", vec![json, array]),
+            _ => Err(unsupported(format!("VARIADIC with a computed array in {name}()"))),
+        }
+    }
+
+    /// Calls a built-in scalar or set-returning function, or an operator.
+    pub fn call(&mut self, name: &str, mut args: Vec<Typed>) -> Result<Typed> {
+        if let Some(value) = self.builtin(name, &mut args)? {
+            return Ok(value);
+        }
+        self.registered(name, args)
+    }
+
+    /// [`QueryBinder::call`] without the special forms.
+    pub(super) fn registered(&mut self, name: &str, args: Vec<Typed>) -> Result<Typed> {
+        let Some(function) = self.binder.scalar_function(name) else {
+            let (error, names) = (unknown(name, &types_of(&args)), registry::offered_names());
+            let aggregates = registry::session_state().aggregate_functions().keys();
+            return Err(match output::nearest(name, names.iter().chain(aggregates).map(String::as_str)) {
+                Some(near) => error.with_hint(format!("Perhaps you meant \"{near}\".")),
+                None => error,
+            });
+        };
+        self.apply(&function, args)
+    }
+
+    pub(super) fn apply(&mut self, function: &Arc<ScalarUDF>, mut args: Vec<Typed>) -> Result<Typed> {
+        if functions::find(function.name()).is_some() {
+            for arg in args.iter_mut().filter(|arg| matches!(arg.flavor, Flavor::ObjectId(_))) {
+                *arg = self.displayed(arg.clone())?;
+            }
+        }
+        let Some(choice) = functions::resolve_call(function, &types_of(&args)).transpose()? else {
+            return self.apply_by_signature(function, args);
+        };
+        let prints = choice.result == DataType::Utf8 || choice.result == JSONB;
+        let one = |(arg, to): (Typed, &DataType)| {
+            let arg = self.convert(arg, to)?;
+            Ok(if prints { self.in_session_zone(arg)?.expr } else { arg.expr })
+        };
+        Ok(Typed::new(function.call(args.into_iter().zip(&choice.args).map(one).collect::<Result<_>>()?), choice.result))
+    }
+
+    /// A function with a DataFusion signature in place of a list of overloads.
+    fn apply_by_signature(&mut self, function: &Arc<ScalarUDF>, args: Vec<Typed>) -> Result<Typed> {
+        let written = types_of(&args);
+        let mismatch = |error: DataFusionError| match error {
+            ours @ DataFusionError::External(_) => from_datafusion(ours),
+            _ => unknown(function.name().trim_start_matches("eddy_"), &written),
+        };
+        let open_null =
+            |arg: Typed| if arg.is_untyped() && arg.is_null() { Ok(Typed::new(Expr::default(), DataType::Null)) } else { self.typed(arg) };
+        let args = args.into_iter().map(open_null).collect::<Result<Vec<_>>>()?;
+        let arg_fields = &fields_with_udf(&fields_of(&args), function.as_ref()).map_err(mismatch)?;
+        let args = as_fields(args, arg_fields);
+        let scalar_arguments = &args.iter().map(Expr::as_literal).collect::<Vec<_>>();
+        let result = function.return_field_from_args(ReturnFieldArgs { arg_fields, scalar_arguments }).map_err(mismatch)?;
+        self.in_sql_type(Typed::new(function.call(args), result.data_type().clone()))
+    }
+
+    /// DataFusion's functions return unsigned counts, nanoseconds and other kinds of strings.
+    pub(super) fn in_sql_type(&mut self, value: Typed) -> Result<Typed> {
+        let to = match &value.ty {
+            DataType::UInt64 => Type::Int8,
+            DataType::UInt32 => Type::Int4,
+            DataType::Timestamp(_, Some(_)) => Type::Timestamptz,
+            DataType::Timestamp(_, None) => Type::Timestamp,
+            DataType::LargeUtf8 | DataType::Utf8View => Type::Text,
+            _ => return Ok(value),
+        };
+        self.convert(value, &to.arrow())
+    }
+}

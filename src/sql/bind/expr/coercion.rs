@@ -1,0 +1,251 @@
+//! Type conversion (chapter 10 of PostgreSQL's manual): untyped values, common types, and implicit, assignment and explicit casts.
+
+use super::literals::{bits, parameter, parameter_index};
+use super::{Flavor, Typed, constant, null};
+use crate::bind::names::path;
+use crate::bind::query::QueryBinder;
+use crate::bind::types;
+use arrow::datatypes::DataType;
+use datafusion::logical_expr::Expr;
+use eddyline_expr::assignment::is_assignable;
+use eddyline_expr::errors::from_datafusion;
+use eddyline_expr::operators::types::{beside, common_type};
+use eddyline_expr::pg_types::{NUMERIC, TIMESTAMP};
+use eddyline_expr::{casts, pg_types};
+use eddyline_protocol::ColumnDef;
+use eddyline_types::time_zone::labelled;
+use eddyline_types::{Error, Result, SqlState};
+use sqlparser::ast::{self, ArrayElemTypeDef};
+
+/// The catalog's `regproc` columns. They hold names here, and built-in functions have no object identifiers.
+const FUNCTION_COLUMNS: [&str; 9] =
+    ["oprcode", "prsstart", "prstoken", "prsend", "prsheadline", "prslextype", "tmplinit", "tmpllexize", "amhandler"];
+
+fn plain_cast(value: Typed, to: &DataType) -> Result<Typed> {
+    Ok(Typed::new(casts::cast(value.expr, &value.ty, to).map_err(from_datafusion)?, to.clone()))
+}
+
+/// The type that an untyped value takes next to one of type `other`. It is not rounded to the other's scale.
+pub(super) fn type_beside(value: &Typed, other: &DataType) -> DataType {
+    match (value.text(), other) {
+        _ if !value.is_untyped() || value.is_null() => other.clone(),
+        (Some(text), DataType::Decimal128(..)) => beside(text, other),
+        (_, DataType::Decimal128(..) | DataType::Decimal256(..)) => NUMERIC,
+        _ => other.clone(),
+    }
+}
+
+impl QueryBinder<'_> {
+    /// An untyped value becomes text.
+    pub fn typed(&mut self, value: Typed) -> Result<Typed> {
+        match &value.expr {
+            _ if !value.is_untyped() => Ok(value),
+            Expr::Placeholder(untyped) => {
+                self.inference.guessed.push(parameter_index(&untyped.id)?);
+                Ok(parameter(&untyped.id, Some(DataType::Utf8)))
+            }
+            _ => self.convert(value, &DataType::Utf8),
+        }
+    }
+
+    /// Converts by any cast that exists. Callers decide whether their context allows it.
+    pub fn convert(&mut self, value: Typed, to: &DataType) -> Result<Typed> {
+        let value = match &value.expr {
+            _ if value.ty == *to => return Ok(value),
+            Expr::Placeholder(untyped) if value.is_untyped() => {
+                let known = self.inference.parameters[parameter_index(&untyped.id)?].get_or_insert_with(|| to.clone());
+                parameter(&untyped.id, Some(known.clone()))
+            }
+            _ if value.is_untyped() && value.is_null() => return Ok(Typed::new(null(to)?, to.clone())),
+            Expr::Literal(text, _) if value.is_untyped() => self.relative_time(&value, to)?.unwrap_or_else(|| Typed::literal(text.clone())),
+            _ if to.is_string() => self.displayed(value)?,
+            _ => value,
+        };
+        let Some(zone) = self.binder.zone.clone() else { return plain_cast(value, to) };
+        let shifted = |binder: &mut Self, value: Typed| binder.call("timezone", vec![Typed::literal(&*zone), value]);
+        let value = match (&value.ty, to) {
+            (DataType::Utf8, _) => plain_cast(value, &labelled(to, &zone))?,
+            (_, DataType::Utf8) => self.in_session_zone(value)?,
+            (DataType::Timestamp(_, Some(_)), DataType::Timestamp(_, None) | DataType::Date32 | DataType::Time64(_)) => {
+                shifted(self, value)?
+            }
+            (DataType::Timestamp(_, None) | DataType::Date32, DataType::Timestamp(_, Some(_))) => {
+                shifted(self, plain_cast(value, &TIMESTAMP)?)?
+            }
+            _ => value,
+        };
+        plain_cast(value, to)
+    }
+
+    /// `'now'`, `'today'`, `'tomorrow'` and `'yesterday'`.
+    fn relative_time(&mut self, value: &Typed, to: &DataType) -> Result<Option<Typed>> {
+        let word = value.text().filter(|_| matches!(to, DataType::Date32 | DataType::Timestamp(..) | DataType::Time64(_)));
+        let days = match word.map(|word| word.trim().to_lowercase()).as_deref() {
+            Some("now") => return self.call("now", Vec::new()).map(Some),
+            Some("yesterday") => -1,
+            Some("today") => 0,
+            Some("tomorrow") => 1,
+            _ => return Ok(None),
+        };
+        let today = self.call("current_date", Vec::new())?;
+        self.operator("+", today, Typed::literal(days)).map(Some)
+    }
+
+    /// Labels the timestamps in a value with the session's zone, for a function that prints them.
+    pub(super) fn in_session_zone(&self, value: Typed) -> Result<Typed> {
+        match self.binder.zone.as_ref().map(|zone| labelled(&value.ty, zone)) {
+            Some(to) if to != value.ty => plain_cast(value, &to),
+            _ => Ok(value),
+        }
+    }
+
+    /// Catalog identifiers and vectors as the text that PostgreSQL prints.
+    pub fn displayed(&mut self, mut value: Typed) -> Result<Typed> {
+        match std::mem::replace(&mut value.flavor, Flavor::Plain) {
+            Flavor::ObjectId("regtype") => self.call("format_type", vec![value, Typed::literal(None::<i32>)]),
+            Flavor::ObjectId(kind) => self.call(&format!("eddy_{kind}"), vec![value]),
+            Flavor::Vector => self.call("array_to_string", vec![value, Typed::literal(" ")]),
+            flavor => Ok(Typed { flavor, ..value }),
+        }
+    }
+
+    /// A `char(n)` value with its padding.
+    pub(super) fn padded(&mut self, value: Typed) -> Result<Typed> {
+        match value.flavor {
+            Flavor::Char(length) if length > 0 => self.call("rpad", vec![value, Typed::literal(length as i32)]),
+            _ => Ok(value),
+        }
+    }
+
+    /// The type that holds all values, or the first pair of types that have none.
+    pub(super) fn common_type(&self, values: &[Typed]) -> std::result::Result<DataType, (DataType, DataType)> {
+        let is_loose = self.inference.reads_catalog || values.iter().any(|value| matches!(value.flavor, Flavor::ObjectId(_)));
+        let mut found = DataType::Null;
+        for value in values {
+            let as_text = (is_loose && (found.is_string() || value.ty.is_string())).then_some(DataType::Utf8);
+            found = common_type(&found, &value.ty).or(as_text).ok_or((found, value.ty.clone()))?;
+        }
+        Ok(values.iter().fold(found, |found, value| type_beside(value, &found)))
+    }
+
+    /// Converts values to one type. They keep a flavor that all typed ones share.
+    pub(super) fn converted(&mut self, values: Vec<Typed>, to: &DataType) -> Result<Vec<Typed>> {
+        let shared = |a: Flavor, b: Flavor| match (a, b) {
+            (Flavor::Char(a), Flavor::Char(b)) => Flavor::Char(if a == b { a } else { 0 }),
+            (Flavor::ObjectId(a), Flavor::ObjectId(b)) if a == b => Flavor::ObjectId(a),
+            (Flavor::Vector, Flavor::Vector) => Flavor::Vector,
+            _ => Flavor::Plain,
+        };
+        let flavor = values.iter().filter(|value| !value.is_untyped()).map(|value| value.flavor.clone()).reduce(shared);
+        let flavor = flavor.filter(|flavor| !matches!(flavor, Flavor::Row(_))).unwrap_or(Flavor::Plain);
+        let one = |value: Typed| {
+            let value = match flavor {
+                _ if to.is_null() => return self.typed(value),
+                Flavor::Char(_) if value.is_untyped() => self.call("rtrim", vec![value]).and_then(folded)?,
+                Flavor::ObjectId(kind) if value.is_untyped() => self.object_id(value, kind)?,
+                _ => value,
+            };
+            Ok(Typed { flavor: flavor.clone(), ..self.convert(value, to)? })
+        };
+        values.into_iter().map(one).collect()
+    }
+
+    /// The rule for UNION, CASE, ARRAY, VALUES, COALESCE, GREATEST and LEAST.
+    pub fn unify(&mut self, construct: &str, values: Vec<Typed>) -> Result<Vec<Typed>> {
+        let to = self.common_type(&values).map_err(|(left, right)| {
+            let message = format!("{construct} types {} and {} cannot be matched", pg_types::name(&left), pg_types::name(&right));
+            Error::user(SqlState::DATATYPE_MISMATCH, message)
+        })?;
+        let is_real = to == DataType::Float64 && values.iter().all(|value| value.ty != to);
+        self.converted(values, if is_real { &DataType::Float32 } else { &to })
+    }
+
+    /// The assignment cast into a column.
+    pub fn assign(&mut self, value: Typed, column: &ColumnDef) -> Result<Typed> {
+        if !is_assignable(&value.ty, &column.data_type, value.expr.as_literal().is_some()) {
+            let (to, from) = (pg_types::name(&column.data_type), pg_types::name(&value.ty));
+            let message = format!("column \"{}\" is of type {to} but expression is of type {from}", column.name);
+            return Err(Error::user(SqlState::DATATYPE_MISMATCH, message).with_hint("You will need to rewrite or cast the expression."));
+        }
+        self.convert(value, &column.data_type)
+    }
+
+    /// An explicit cast. That of an array constructor applies to each element.
+    pub(super) fn cast_of(&mut self, expr: &ast::Expr, to: &ast::DataType) -> Result<Typed> {
+        let value = match (expr, to) {
+            (ast::Expr::Array(array), ast::DataType::Array(ArrayElemTypeDef::SquareBracket(element, _))) if !array.elem.is_empty() => {
+                let is_deeper = |item: &ast::Expr| matches!(item, ast::Expr::Array(_)) && !matches!(**element, ast::DataType::Array(_));
+                let elements = array.elem.iter().map(|item| self.cast_of(item, if is_deeper(item) { to } else { element }));
+                return elements.collect::<Result<_>>().and_then(|elements| self.array(elements));
+            }
+            (ast::Expr::Value(value), _) => match bits(&value.value).and_then(|digits| i64::from_str_radix(&digits, 2).ok()) {
+                Some(number) if types::arrow_type(to)?.is_integer() => Typed::literal(number),
+                _ => self.expr(expr)?,
+            },
+            _ => self.expr(expr)?,
+        };
+        self.cast(value, to)
+    }
+
+    pub fn cast(&mut self, value: Typed, to: &ast::DataType) -> Result<Typed> {
+        let custom = if let ast::DataType::Custom(name, _) = to { path(name)?.pop().unwrap_or_default() } else { String::new() };
+        let is_function = value.expr.try_as_col().is_some_and(|column| FUNCTION_COLUMNS.contains(&column.name.as_str()));
+        let precision = match (to, custom.as_str()) {
+            (ast::DataType::Regclass, _) | (_, "regclass") => return self.object_id(value, "regclass"),
+            (_, "regtype") => return self.object_id(value, "regtype"),
+            (_, "regnamespace") => return self.object_id(value, "regnamespace"),
+            (_, "regproc" | "regprocedure") => return if value.is_untyped() { self.call("to_regproc", vec![value]) } else { Ok(value) },
+            (_, "oid") if is_function && self.inference.reads_catalog => return Ok(Typed::literal(0u32)),
+            (_, "jsonpath") => return self.convert(value, &DataType::Utf8),
+            (ast::DataType::Interval { fields, precision }, _) => {
+                return self.interval_with(value, &fields.map(|fields| fields.to_string()).unwrap_or_default(), *precision);
+            }
+            (ast::DataType::Timestamp(precision, _) | ast::DataType::Time(precision, _), _) => *precision,
+            _ => None,
+        };
+        let target = with_dimensions_of(&value, types::arrow_type(to)?);
+        let Typed { expr, ty, flavor: _ } = self.convert(value, &target)?;
+        let value = Typed::new(expr, ty);
+        // A cast truncates text; only assignment refuses what is too long.
+        let Some(length) = types::text_length(to)? else { return self.with_precision(value, precision) };
+        let cut = self.call("left", vec![value, Typed::literal(length.chars as i32)])?;
+        folded(if length.blanks_ignored { Typed { flavor: Flavor::Char(length.chars), ..self.call("rtrim", vec![cut])? } } else { cut })
+    }
+
+    pub(super) fn with_precision(&mut self, value: Typed, digits: Option<u64>) -> Result<Typed> {
+        match digits {
+            Some(digits @ ..6) => self.call("eddy_round_time", vec![value, Typed::literal(digits as i32)]),
+            _ => Ok(value),
+        }
+    }
+
+    fn object_id(&mut self, value: Typed, kind: &'static str) -> Result<Typed> {
+        let number = match kind {
+            _ if value.ty.is_integer() => value,
+            _ if value.text().is_some_and(|text| text.parse::<i32>().is_ok()) => self.convert(value, &DataType::Int32)?,
+            "regclass" => self.call("eddy_to_regclass", vec![value])?,
+            _ => self.call(&format!("to_{kind}"), vec![value])?,
+        };
+        Ok(Typed { flavor: Flavor::ObjectId(kind), ..number })
+    }
+}
+
+/// In PostgreSQL `int[]` has any number of dimensions; here they are part of the type.
+fn with_dimensions_of(value: &Typed, mut to: DataType) -> DataType {
+    fn dimensions(ty: &DataType) -> usize {
+        if let DataType::List(element) = ty { 1 + dimensions(element.data_type()) } else { 0 }
+    }
+    /// As in PostgreSQL.
+    const MAX_DIMENSIONS: usize = 6;
+    let braces = |text: &str| text.chars().filter(|c| !c.is_whitespace()).take_while(|c| *c == '{').count();
+    let wanted = value.text().map_or(dimensions(&value.ty), braces).min(MAX_DIMENSIONS);
+    while (1..wanted).contains(&dimensions(&to)) {
+        to = DataType::new_list(to, true);
+    }
+    to
+}
+
+/// A constant as a literal, so that a key lookup recognises it.
+pub(super) fn folded(value: Typed) -> Result<Typed> {
+    Ok(Typed { expr: constant(&value.expr)?.map_or(value.expr, datafusion::logical_expr::lit), ..value })
+}

@@ -1,0 +1,145 @@
+//! Comparisons of scalars and rows: operators, IN, BETWEEN, ANY and ALL over arrays, null tests.
+
+use super::{Flavor, Typed, equality_key};
+use crate::bind::query::QueryBinder;
+use arrow::datatypes::DataType;
+use datafusion::logical_expr::{Expr, Operator, binary_expr, lit, try_cast};
+use eddyline_expr::operators::no_operator;
+use eddyline_expr::pg_types::NUMERIC;
+use eddyline_types::{Error, Result, SqlState};
+use sqlparser::ast::Expr as Sql;
+
+pub(super) fn comparison(symbol: &str) -> Option<Operator> {
+    Some(match symbol {
+        "=" => Operator::Eq,
+        "<>" | "!=" => Operator::NotEq,
+        "<" => Operator::Lt,
+        "<=" => Operator::LtEq,
+        ">" => Operator::Gt,
+        ">=" => Operator::GtEq,
+        "IS DISTINCT FROM" => Operator::IsDistinctFrom,
+        "IS NOT DISTINCT FROM" | "<=>" => Operator::IsNotDistinctFrom,
+        _ => return None,
+    })
+}
+
+/// AND or OR of any number of terms, as a balanced tree.
+fn combined(op: Operator, mut terms: Vec<Expr>) -> Expr {
+    if terms.len() < 2 {
+        return terms.pop().unwrap_or_else(|| lit(op == Operator::And));
+    }
+    let right = terms.split_off(terms.len() / 2);
+    binary_expr(combined(op, terms), op, combined(op, right))
+}
+
+fn or_equal(op: Operator) -> Option<Operator> {
+    match op {
+        Operator::Lt | Operator::LtEq => Some(Operator::LtEq),
+        Operator::Gt | Operator::GtEq => Some(Operator::GtEq),
+        Operator::Eq => Some(op),
+        _ => None,
+    }
+}
+
+impl QueryBinder<'_> {
+    /// Values in one type, as the keys by which they compare.
+    pub(super) fn comparable(&mut self, symbol: &str, values: Vec<Typed>) -> Result<Vec<Expr>> {
+        let to = self.common_type(&values).map_err(|(left, right)| no_operator(&left, symbol, &right))?;
+        Ok(self.converted(values, &to)?.into_iter().map(equality_key).collect())
+    }
+
+    pub(super) fn compare(&mut self, op: Operator, left: Typed, right: Typed) -> Result<Expr> {
+        if let (Flavor::Row(left), Flavor::Row(right)) = (&left.flavor, &right.flavor) {
+            return self.compare_rows(op, left, right);
+        }
+        let column = (matches!(left.ty, DataType::Decimal128(..)) && left.expr.try_as_col().is_some()).then(|| left.clone());
+        let mut sides = self.comparable(&op.to_string(), vec![left, right])?;
+        let (right, left) = (sides.remove(1), sides.remove(0));
+        // A parameter keeps all its digits, so the column is cast. An implied condition on the bare column gives a key range.
+        let range = column.zip(or_equal(op)).filter(|_| matches!(right, Expr::Placeholder(_))).map(|(column, op)| {
+            let rounded = try_cast(right.clone(), column.ty);
+            binary_expr(column.expr, op, rounded.clone()).or(rounded.is_null())
+        });
+        Ok(range.into_iter().fold(binary_expr(left, op, right), Expr::and))
+    }
+
+    /// Row constructors compare field by field, and NULL in a deciding field gives NULL.
+    fn compare_rows(&mut self, op: Operator, left: &[Typed], right: &[Typed]) -> Result<Expr> {
+        if left.len() != right.len() {
+            return Err(Error::user(SqlState::SYNTAX_ERROR, "unequal number of entries in row expressions"));
+        }
+        let mut field = |op: Operator, at: usize| self.compare(op, left[at].clone(), right[at].clone());
+        let Some(weak) = or_equal(op).filter(|weak| *weak != Operator::Eq && left.len() > 1) else {
+            let is_all = matches!(op, Operator::Eq | Operator::IsNotDistinctFrom);
+            let terms = (0..left.len()).map(|at| field(op, at)).collect::<Result<_>>()?;
+            return Ok(combined(if is_all { Operator::And } else { Operator::Or }, terms));
+        };
+        let strict = if weak == Operator::LtEq { Operator::Lt } else { Operator::Gt };
+        let mut rest = field(op, left.len() - 1)?;
+        for at in (0..left.len() - 1).rev() {
+            rest = field(strict, at)?.or(field(Operator::Eq, at)?.and(rest));
+        }
+        // Implied, and gives a key range.
+        Ok(field(weak, 0)?.and(rest))
+    }
+
+    /// A row is null if all its fields are, and not null if none is.
+    pub(super) fn null_test(&mut self, operand: &Sql, test: fn(Expr) -> Expr) -> Result<Typed> {
+        let value = self.expr(operand)?;
+        let values = if matches!(value.ty, DataType::Struct(_)) { self.fields(value)? } else { vec![(String::new(), value)] };
+        let terms = values.into_iter().map(|(_, value)| Ok(test(self.typed(value)?.expr))).collect::<Result<_>>()?;
+        Ok(Typed::boolean(combined(Operator::And, terms)))
+    }
+
+    pub(super) fn in_list(&mut self, value: &Sql, list: &[Sql], negated: bool) -> Result<Typed> {
+        let mut values = self.exprs([value].into_iter().chain(list))?;
+        if let Flavor::Row(_) = values[0].flavor {
+            let row = values.remove(0);
+            let terms = values.into_iter().map(|other| self.compare(Operator::Eq, row.clone(), other)).collect::<Result<_>>()?;
+            return Ok(Typed::boolean(combined(Operator::Or, terms)).negated_if(negated));
+        }
+        let mut keys = self.comparable("=", values)?;
+        Ok(Typed::boolean(keys.remove(0).in_list(keys, negated)))
+    }
+
+    pub(super) fn between(&mut self, value: &Sql, low: &Sql, high: &Sql) -> Result<Typed> {
+        let (low, is_symmetric) = match low {
+            Sql::Prefixed { prefix, value } if prefix.value.ends_with("SYMMETRIC") => (value.as_ref(), prefix.value == "SYMMETRIC"),
+            low => (low, false),
+        };
+        let (value, low, high) = (self.expr(value)?, self.expr(low)?, self.expr(high)?);
+        let mut within = |low: &Typed, high: &Typed| {
+            let above = self.compare(Operator::GtEq, value.clone(), low.clone())?;
+            Ok::<_, Error>(above.and(self.compare(Operator::LtEq, value.clone(), high.clone())?))
+        };
+        Ok(Typed::boolean(if is_symmetric { within(&low, &high)?.or(within(&high, &low)?) } else { within(&low, &high)? }))
+    }
+
+    /// `left symbol ANY (right)`, or ALL.
+    pub(super) fn quantified(&mut self, left: &Sql, symbol: &str, right: &Sql, all: bool) -> Result<Typed> {
+        let left = self.expr(left)?;
+        if let Sql::Subquery(query) = right {
+            return self.quantified_subquery(left, symbol, query, all);
+        }
+        let mut array = self.expr(right)?;
+        if array.is_untyped() {
+            let element = if left.ty.is_decimal() { NUMERIC } else { self.typed(left.clone())?.ty };
+            array = self.convert(array, &DataType::new_list(element, true))?;
+        }
+        self.quantified_array(left, symbol, array, all)
+    }
+
+    pub(super) fn quantified_array(&mut self, left: Typed, symbol: &str, array: Typed, all: bool) -> Result<Typed> {
+        let array = if left.element_type().is_some() { array } else { self.flattened(array)? };
+        let not_an_array = || Error::user(SqlState::WRONG_OBJECT_TYPE, "op ANY/ALL (array) requires array on right side");
+        let element = array.element_type().ok_or_else(not_an_array)?;
+        let pair = [left.clone(), Typed::new(super::null(element)?, element.clone())];
+        let to = self.common_type(&pair).ok().filter(|to| to.is_string() || comparison(symbol).is_some());
+        let to = to.ok_or_else(|| no_operator(&left.ty, symbol, element))?;
+        let args = vec![self.convert(left, &to)?, Typed::literal(symbol), self.convert(array, &DataType::new_list(to, true))?];
+        Ok(Typed::boolean(super::value::internal(
+            if all { "eddy_all" } else { "eddy_any" },
+            args.into_iter().map(|arg| arg.expr).collect(),
+        )))
+    }
+}

@@ -1,0 +1,186 @@
+//! Rows and arrays: constructors, field selection, subscripts, and assignment to a part.
+
+use super::value::internal;
+use super::{Flavor, Typed, null};
+use crate::bind::names::folded;
+use crate::bind::query::{QueryBinder, refuse, unsupported};
+use arrow::datatypes::{DataType, Field};
+use datafusion::logical_expr::lit;
+use eddyline_expr::{pg_types, registry};
+use eddyline_protocol::ColumnDef;
+use eddyline_types::sql_types::JSONB;
+use eddyline_types::{Error, Result, SqlState};
+use sqlparser::ast::{AccessExpr, Expr as Sql, Subscript};
+
+fn not_subscriptable(ty: &DataType) -> Error {
+    let message = format!("cannot subscript type {} because it does not support subscripting", pg_types::name(ty));
+    Error::user(SqlState::DATATYPE_MISMATCH, message)
+}
+
+fn subscripts_of(chain: &[AccessExpr]) -> Vec<&Subscript> {
+    chain.iter().map_while(|step| if let AccessExpr::Subscript(subscript) = step { Some(subscript) } else { None }).collect()
+}
+
+impl QueryBinder<'_> {
+    pub(super) fn row_constructor(&mut self, written: &[Sql]) -> Result<Typed> {
+        let values = written.iter().map(|field| self.expanded(field)).collect::<Result<Vec<_>>>()?.concat();
+        self.row(values.into_iter().enumerate().map(|(at, (_, value))| (format!("f{}", at + 1), value)).collect())
+    }
+
+    pub fn row(&mut self, items: Vec<(String, Typed)>) -> Result<Typed> {
+        refuse(&[(items.is_empty(), "a row without fields")])?;
+        let (mut fields, mut args) = (Vec::new(), Vec::new());
+        for (name, value) in &items {
+            let value = self.typed(value.clone())?;
+            fields.push(Field::new(name, value.ty, true));
+            args.push(value.expr);
+        }
+        let ty = DataType::Struct(fields.into());
+        args.insert(0, null(&ty)?);
+        Ok(Typed { expr: internal("eddy_row", args), ty, flavor: Flavor::Row(items.into_iter().map(|(_, value)| value).collect()) })
+    }
+
+    pub fn fields(&mut self, row: Typed) -> Result<Vec<(String, Typed)>> {
+        let DataType::Struct(fields) = &row.ty else {
+            return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("type {} is not composite", pg_types::name(&row.ty))));
+        };
+        let value = |at: usize, ty: &DataType| match &row.flavor {
+            Flavor::Row(values) => Ok::<_, Error>(values[at].clone()),
+            _ => Ok(Typed::new(internal("eddy_field", vec![null(ty)?, row.expr.clone(), lit(at as i32)]), ty.clone())),
+        };
+        fields.iter().enumerate().map(|(at, field)| Ok((field.name().clone(), value(at, field.data_type())?))).collect()
+    }
+
+    pub fn field(&mut self, row: Typed, name: &str) -> Result<Typed> {
+        let found = self.fields(row)?.into_iter().find(|(field, _)| field == name).map(|(_, value)| value);
+        found.ok_or_else(|| Error::user(SqlState::UNDEFINED_COLUMN, format!("could not identify column \"{name}\" in record data type")))
+    }
+
+    /// An empty array takes its type from its context.
+    pub(super) fn array(&mut self, elements: Vec<Typed>) -> Result<Typed> {
+        if elements.is_empty() {
+            return Ok(Typed::untyped(Some("{}")));
+        }
+        let elements = self.unify("ARRAY", elements)?;
+        let ty = DataType::new_list(elements[0].ty.clone(), true);
+        Ok(Typed::new(internal("eddy_array", elements.into_iter().map(|element| element.expr).collect()), ty))
+    }
+
+    /// The elements of all dimensions as one array.
+    pub(super) fn flattened(&mut self, mut array: Typed) -> Result<Typed> {
+        while let (Some(DataType::List(_)), Some(flatten)) = (array.element_type(), registry::scalar("flatten")) {
+            array = self.apply(&flatten, vec![array])?;
+        }
+        Ok(array)
+    }
+
+    /// A value followed by fields and subscripts.
+    pub(super) fn indirection(&mut self, root: &Sql, mut chain: &[AccessExpr]) -> Result<Typed> {
+        let mut value = match root {
+            Sql::Identifier(first) => {
+                let mut parts = vec![first.clone()];
+                while let [AccessExpr::Dot(Sql::Identifier(part)), rest @ ..] = chain {
+                    parts.push(part.clone());
+                    chain = rest;
+                }
+                self.reference(&parts)?
+            }
+            other => self.expr(other)?,
+        };
+        while let Some(step) = chain.first() {
+            let subscripts = subscripts_of(chain);
+            value = match step {
+                AccessExpr::Dot(Sql::Identifier(name)) => self.field(value, &folded(name))?,
+                AccessExpr::Dot(other) => return Err(Error::user(SqlState::SYNTAX_ERROR, format!("syntax error at or near \"{other}\""))),
+                AccessExpr::Subscript(_) => self.subscripted(value, &subscripts)?,
+            };
+            chain = &chain[subscripts.len().max(1)..];
+        }
+        Ok(value)
+    }
+
+    fn array_index(&mut self, index: Typed, of: &Typed) -> Result<Typed> {
+        if !index.is_untyped() && !index.ty.is_numeric() {
+            return Err(Error::user(SqlState::DATATYPE_MISMATCH, "array subscript must have type integer"));
+        }
+        let index = self.convert(index, &DataType::Int32)?;
+        if matches!(of.flavor, Flavor::Vector) || of.ty.is_string() { self.operator("+", index, Typed::literal(1)) } else { Ok(index) }
+    }
+
+    /// In a slice, a lone subscript is the upper bound.
+    fn slice_bounds(&mut self, subscript: &Subscript, of: &Typed, end: Typed) -> Result<[Typed; 2]> {
+        let (lower, upper) = match subscript {
+            Subscript::Index { index } => (None, Some(index)),
+            Subscript::Slice { lower_bound, upper_bound, stride: None } => (lower_bound.as_ref(), upper_bound.as_ref()),
+            Subscript::Slice { .. } => return Err(unsupported("a slice with a stride")),
+        };
+        let mut bound =
+            |written: Option<&Sql>, open: Typed| written.map_or(Ok(open), |b| self.expr(b).and_then(|b| self.array_index(b, of)));
+        Ok([bound(lower, Typed::literal(1))?, bound(upper, end)?])
+    }
+
+    fn subscripted(&mut self, mut value: Typed, subscripts: &[&Subscript]) -> Result<Typed> {
+        if value.element_type().is_some() && subscripts.iter().any(|subscript| matches!(subscript, Subscript::Slice { .. })) {
+            let mut args = vec![value.clone()];
+            for subscript in subscripts {
+                args.extend(self.slice_bounds(subscript, &value, Typed::literal(i32::MAX))?);
+            }
+            return self.call("eddy_slice", args);
+        }
+        for subscript in subscripts {
+            let Subscript::Index { index } = subscript else {
+                return Err(Error::user(
+                    SqlState::DATATYPE_MISMATCH,
+                    format!("{} subscript does not support slices", pg_types::name(&value.ty)),
+                ));
+            };
+            let index = self.expr(index)?;
+            value = match (&value.ty, index.text()) {
+                (DataType::List(_), _) => {
+                    self.array_index(index, &value).and_then(|index| self.call("eddy_element", vec![value, index]))?
+                }
+                (DataType::Struct(_), Some(name)) => self.field(value, name)?,
+                // A character of a `name`.
+                (DataType::Utf8, _) => {
+                    self.array_index(index, &value).and_then(|at| self.call("substr", vec![value, at, Typed::literal(1)]))?
+                }
+                (ty, _) if *ty == JSONB => self.json_path(index).and_then(|path| self.call("#>", vec![value, path]))?,
+                (ty, _) => return Err(not_subscriptable(ty)),
+            };
+        }
+        Ok(value)
+    }
+
+    fn json_path(&mut self, step: Typed) -> Result<Typed> {
+        self.convert(step, &DataType::Utf8).and_then(|step| self.array(vec![step]))
+    }
+
+    /// The value of `whole` after `SET whole[..] = part`.
+    pub fn with_part(&mut self, whole: Typed, chain: &[AccessExpr], part: Typed, column: &str) -> Result<Typed> {
+        let Some((step, rest)) = chain.split_first() else { return self.assign(part, &ColumnDef::new(column, whole.ty)) };
+        let changed = match step {
+            AccessExpr::Subscript(subscript @ Subscript::Index { index }) if whole.ty == JSONB || whole.element_type().is_some() => {
+                let old = self.subscripted(whole.clone(), &[subscript])?;
+                let (index, new) = (self.expr(index)?, self.with_part(old, rest, part, column)?);
+                if whole.ty == JSONB {
+                    let empty = Typed::untyped(Some(if index.ty.is_integer() { "[]" } else { "{}" }));
+                    let whole = self.call("coalesce", vec![whole, empty])?;
+                    let args = vec![whole, self.json_path(index)?, self.call("coalesce", vec![new, Typed::untyped(Some("null"))])?];
+                    self.call("jsonb_set", args)?
+                } else {
+                    let (index, new) = (self.array_index(index, &whole)?, self.array(vec![new])?);
+                    self.call("eddy_assign_slice", vec![whole, index.clone(), index, new])?
+                }
+            }
+            AccessExpr::Subscript(slice) if whole.element_type().is_some() => {
+                refuse(&[(!rest.is_empty(), "assignment to a slice of several dimensions")])?;
+                let end = self.call("array_length", vec![whole.clone(), Typed::literal(1)])?;
+                let ([first, last], new) = (self.slice_bounds(slice, &whole, end)?, self.with_part(whole.clone(), &[], part, column)?);
+                self.call("eddy_assign_slice", vec![whole, first, last, new])?
+            }
+            AccessExpr::Subscript(_) => return Err(not_subscriptable(&whole.ty)),
+            AccessExpr::Dot(_) => return Err(unsupported("assignment to a field")),
+        };
+        changed.within_limits()
+    }
+}

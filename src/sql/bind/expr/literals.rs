@@ -1,0 +1,123 @@
+//! Literals and parameters.
+
+use super::Typed;
+use crate::bind::query::{QueryBinder, unsupported};
+use arrow::datatypes::{DataType, Field};
+use datafusion::logical_expr::Expr;
+use datafusion::logical_expr::expr::Placeholder;
+use datafusion::scalar::ScalarValue;
+use eddyline_expr::functions::types::Type;
+use eddyline_expr::pg_types::NUMERIC;
+use eddyline_types::{Error, Result, SqlState};
+use sqlparser::ast::{self, DateTimeField, Value};
+use std::sync::Arc;
+
+/// The protocol counts parameters in 16 bits.
+const MAX_PARAMETERS: usize = 65535;
+
+/// The digits of `B'101'` and `X'1F'`. Bit strings are text here.
+pub(super) fn bits(value: &Value) -> Option<String> {
+    match value {
+        Value::SingleQuotedByteStringLiteral(digits) => Some(digits.clone()),
+        Value::HexStringLiteral(digits) => digits.chars().map(|digit| digit.to_digit(16).map(|digit| format!("{digit:04b}"))).collect(),
+        _ => None,
+    }
+}
+
+pub(super) fn parameter_index(id: &str) -> Result<usize> {
+    let number = id.strip_prefix('$').and_then(|number| number.parse::<usize>().ok()).filter(|n| (1..=MAX_PARAMETERS).contains(n));
+    number.map(|number| number - 1).ok_or_else(|| no_parameter(id))
+}
+
+fn no_parameter(id: &str) -> Error {
+    Error::user(SqlState::UNDEFINED_PARAMETER, format!("there is no parameter {id}"))
+}
+
+pub(super) fn parameter(id: &str, ty: Option<DataType>) -> Typed {
+    let field = ty.clone().map(|ty| Arc::new(Field::new("", ty, true)));
+    Typed::new(Expr::Placeholder(Placeholder::new_with_field(id.to_owned(), field)), ty.unwrap_or(DataType::Null))
+}
+
+/// The text of an interval with the units that its qualifier implies.
+fn with_units(text: &str, first: &str, last: &str) -> String {
+    let is_number = |word: &str| word.parse::<f64>().is_ok();
+    match text.split_whitespace().collect::<Vec<_>>()[..] {
+        [days, hours] if last == "hour" && is_number(days) && is_number(hours) => format!("{days} days {hours} hours"),
+        [.., amount] if is_number(amount) => format!("{text} {last}"),
+        [.., clock] if (first, last) == ("minute", "second") && clock.matches(':').count() == 1 && !clock.contains('.') => {
+            format!("{text}.0")
+        }
+        _ => text.to_owned(),
+    }
+}
+
+impl QueryBinder<'_> {
+    pub(super) fn literal(&mut self, value: &Value) -> Result<Typed> {
+        Ok(match value {
+            Value::Number(digits, _) => self.number(digits)?,
+            Value::Boolean(truth) => Typed::literal(*truth),
+            Value::Null => Typed::untyped(None),
+            Value::SingleQuotedString(text)
+            | Value::EscapedStringLiteral(text)
+            | Value::UnicodeStringLiteral(text)
+            | Value::NationalStringLiteral(text)
+            | Value::DollarQuotedString(ast::DollarQuotedString { value: text, tag: _ }) => Typed::untyped(Some(text)),
+            Value::Placeholder(id) => {
+                let index = parameter_index(id)?;
+                if let Some(function) = &self.function {
+                    let (depth, argument) = function.numbered(index).ok_or_else(|| no_parameter(id))?;
+                    return self.imported(depth, argument);
+                }
+                let known = &mut self.inference.parameters;
+                known.resize(known.len().max(index + 1), None);
+                parameter(&format!("${}", index + 1), known[index].clone())
+            }
+            other => Typed::untyped(Some(&bits(other).ok_or_else(|| unsupported(format!("the literal {other}")))?)),
+        })
+    }
+
+    /// The first of `integer`, `bigint` and `numeric` that holds a number. Beyond the range of `numeric` it is a double.
+    pub(super) fn number(&mut self, written: &str) -> Result<Typed> {
+        let text = written.replace('_', "");
+        if let Ok(whole) = text.parse::<i64>() {
+            return Ok(i32::try_from(whole).map_or_else(|_| Typed::literal(whole), Typed::literal));
+        }
+        let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((&text, "0"));
+        let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+        let exponent = i64::from(exponent.parse().unwrap_or(i32::MAX));
+        let before = (whole.trim_start_matches(['-', '0']).len() as i64 + exponent).max(0);
+        let scale = (fraction.len() as i64 - exponent).max(0);
+        let ty = match before + scale {
+            digits @ ..=38 => DataType::Decimal128(digits.max(1) as u8, scale as i8),
+            _ if before <= 38 && (scale <= 38 || exponent == 0) => NUMERIC,
+            _ => DataType::Float64,
+        };
+        self.convert(Typed::literal(ScalarValue::from(text)), &ty)
+    }
+
+    pub(super) fn interval(&mut self, interval: &ast::Interval) -> Result<Typed> {
+        let ast::Interval { value, leading_field, leading_precision, last_field, fractional_seconds_precision } = interval;
+        let precision = fractional_seconds_precision.or(leading_precision.filter(|_| *leading_field == Some(DateTimeField::Second)));
+        let fields: Vec<String> = leading_field.iter().chain(last_field).map(ToString::to_string).collect();
+        let mut value = self.expr(value)?;
+        if value.ty.is_numeric() {
+            let unit = self.interval_with(Typed::untyped(Some("1")), &fields.join(" "), None)?;
+            value = self.operator("*", value, unit)?;
+        }
+        self.interval_with(value, &fields.join(" "), precision)
+    }
+
+    /// Casts to an interval with a qualifier such as `DAY TO HOUR`, which gives bare numbers their unit and drops smaller fields.
+    pub(super) fn interval_with(&mut self, mut value: Typed, qualifier: &str, precision: Option<u64>) -> Result<Typed> {
+        let qualifier = qualifier.to_lowercase();
+        let (first, last) = (qualifier.split(' ').next().unwrap_or_default(), qualifier.rsplit(' ').next().unwrap_or_default());
+        if let Some(text) = value.text().filter(|_| !last.is_empty()) {
+            value = Typed::untyped(Some(&with_units(text, first, last)));
+        }
+        value = self.convert(value, &Type::Interval.arrow())?;
+        if matches!(last, "year" | "month" | "day" | "hour" | "minute") {
+            value = self.call("date_trunc", vec![Typed::literal(last), value])?;
+        }
+        self.with_precision(value, precision)
+    }
+}

@@ -1,0 +1,186 @@
+//! Expressions: each AST node becomes a [`Typed`] value, with every cast that PostgreSQL would add written out.
+
+mod aggregates;
+mod builtins;
+mod calls;
+mod coercion;
+mod comparisons;
+mod containers;
+mod frames;
+mod literals;
+mod operators;
+mod set_functions;
+mod sql_functions;
+mod subqueries;
+mod value;
+mod windows;
+
+pub(super) use aggregates::aggregate_call;
+pub(super) use calls::{call_syntax, plain_arguments};
+pub(super) use sql_functions::FunctionFrame;
+pub(super) use value::{Flavor, Typed, constant, equality_key, null, sort_key, when};
+pub(crate) use value::{pack, unpack};
+
+use super::names::path;
+use super::query::{QueryBinder, refuse, unsupported};
+use arrow::datatypes::DataType;
+use datafusion::logical_expr::{Case, Expr, try_cast};
+use eddyline_expr::pg_types;
+use eddyline_types::{Error, Result, SqlState};
+use sqlparser::ast::{self, CastKind, CeilFloorKind, DateTimeField, Expr as Sql, TrimWhereField};
+
+/// Collations that order by code point, as all text does here.
+const BINARY_COLLATIONS: [&str; 6] = ["default", "C", "POSIX", "ucs_basic", "C.utf8", "C.UTF-8"];
+
+impl QueryBinder<'_> {
+    pub fn expr(&mut self, expr: &Sql) -> Result<Typed> {
+        self.node(expr).and_then(Typed::within_limits).map_err(|e| self.locate(e, expr))
+    }
+
+    fn exprs<'e>(&mut self, list: impl IntoIterator<Item = &'e Sql>) -> Result<Vec<Typed>> {
+        list.into_iter().map(|expr| self.expr(expr)).collect()
+    }
+
+    /// A boolean operand of a clause or construct.
+    pub fn condition(&mut self, expr: &Sql, construct: &str) -> Result<Expr> {
+        let value = self.expr(expr)?;
+        if !value.is_untyped() && value.ty != DataType::Boolean {
+            let message = format!("argument of {construct} must be type boolean, not type {}", pg_types::name(&value.ty));
+            return Err(self.locate(Error::user(SqlState::DATATYPE_MISMATCH, message), expr));
+        }
+        Ok(self.convert(value, &DataType::Boolean)?.expr)
+    }
+
+    /// A function that SQL writes with keywords.
+    fn keyword_call(&mut self, name: &str, args: &[Option<&Sql>]) -> Result<Typed> {
+        let args = self.exprs(args.iter().copied().flatten())?;
+        self.call(name, args)
+    }
+
+    fn node(&mut self, node: &Sql) -> Result<Typed> {
+        match node {
+            Sql::Identifier(name) => self.reference(std::slice::from_ref(name)),
+            Sql::CompoundIdentifier(parts) => self.reference(parts),
+            Sql::QualifiedWildcard(table, _) => self.whole_row(&path(table)?),
+            Sql::CompoundFieldAccess { root, access_chain } => self.indirection(root, access_chain),
+            Sql::Nested(inner) => self.node(inner),
+            Sql::Value(value) => self.literal(&value.value),
+            Sql::TypedString(ast::TypedString { data_type, value, uses_odbc_syntax: _ }) => {
+                self.cast_of(&Sql::Value(value.clone()), data_type)
+            }
+            Sql::Interval(interval) => self.interval(interval),
+            Sql::Cast { kind, expr, data_type, array, format } => {
+                refuse(&[(*array, "CAST ... ARRAY"), (format.is_some(), "CAST ... FORMAT")])?;
+                self.cast_syntax(kind, expr, data_type)
+            }
+            Sql::Collate { expr, collation } => match path(collation)?.pop().unwrap_or_default() {
+                name if BINARY_COLLATIONS.contains(&name.as_str()) => self.expr(expr),
+                name => {
+                    Err(unsupported(format!("collation \"{name}\"")).with_hint("Text is ordered by code point, as with COLLATE \"C\"."))
+                }
+            },
+            Sql::IsTrue(inner) => Ok(Typed::boolean(self.condition(inner, "IS TRUE")?.is_true())),
+            Sql::IsNotTrue(inner) => Ok(Typed::boolean(self.condition(inner, "IS NOT TRUE")?.is_not_true())),
+            Sql::IsFalse(inner) => Ok(Typed::boolean(self.condition(inner, "IS FALSE")?.is_false())),
+            Sql::IsNotFalse(inner) => Ok(Typed::boolean(self.condition(inner, "IS NOT FALSE")?.is_not_false())),
+            Sql::IsUnknown(inner) => Ok(Typed::boolean(self.condition(inner, "IS UNKNOWN")?.is_null())),
+            Sql::IsNotUnknown(inner) => Ok(Typed::boolean(self.condition(inner, "IS NOT UNKNOWN")?.is_not_null())),
+            Sql::IsNull(inner) => self.null_test(inner, Expr::is_null),
+            Sql::IsNotNull(inner) => self.null_test(inner, Expr::is_not_null),
+            Sql::IsDistinctFrom(left, right) => self.infix(left, "IS DISTINCT FROM", right),
+            Sql::IsNotDistinctFrom(left, right) => self.infix(left, "IS NOT DISTINCT FROM", right),
+            Sql::UnaryOp { op, expr } => self.prefix(*op, expr),
+            Sql::BinaryOp { left, op, right } => self.infix(left, &operators::symbol(op), right),
+            Sql::AnyOp { left, compare_op, right, is_some: _ } => self.quantified(left, &operators::symbol(compare_op), right, false),
+            Sql::AllOp { left, compare_op, right } => self.quantified(left, &operators::symbol(compare_op), right, true),
+            Sql::InList { expr, list, negated } => self.in_list(expr, list, *negated),
+            Sql::Between { expr, negated, low, high } => Ok(self.between(expr, low, high)?.negated_if(*negated)),
+            Sql::Like { negated, any, expr, pattern, escape_char } => {
+                self.like(expr, if *negated { "!~~" } else { "~~" }, *any, pattern, escape_char.as_ref())
+            }
+            Sql::ILike { negated, any, expr, pattern, escape_char } => {
+                self.like(expr, if *negated { "!~~*" } else { "~~*" }, *any, pattern, escape_char.as_ref())
+            }
+            Sql::Case { case_token: _, end_token: _, operand, conditions, else_result } => {
+                self.case(operand.as_deref(), conditions, else_result.as_deref())
+            }
+            Sql::Subquery(_) | Sql::Exists { .. } | Sql::InSubquery { .. } => self.sublink(node),
+            Sql::Tuple(fields) => self.row_constructor(fields),
+            Sql::Array(ast::Array { elem, named: _ }) => self.exprs(elem).and_then(|elements| self.array(elements)),
+            Sql::Function(call) => self.function_call(call),
+            other => self.keyword_form(other),
+        }
+    }
+
+    /// The nodes that [`QueryBinder::node`] leaves.
+    fn keyword_form(&mut self, node: &Sql) -> Result<Typed> {
+        let text = |text: &str| Sql::value(ast::Value::SingleQuotedString(text.to_owned()));
+        match node {
+            Sql::SimilarTo { negated, expr, pattern, escape_char } => {
+                let escape = escape_char.clone().map_or_else(|| text("\\"), Sql::Value);
+                Ok(self.keyword_call("similar_to", &[Some(expr), Some(pattern), Some(&escape)])?.negated_if(*negated))
+            }
+            Sql::AtTimeZone { timestamp, time_zone } => self.keyword_call("timezone", &[Some(time_zone), Some(timestamp)]),
+            Sql::Extract { field, syntax: _, expr } => {
+                let field = if let DateTimeField::Custom(name) = field { name.value.clone() } else { field.to_string() };
+                self.keyword_call("eddy_extract", &[Some(&text(&field.to_lowercase())), Some(expr)])
+            }
+            Sql::Ceil { expr, field: CeilFloorKind::DateTimeField(DateTimeField::NoDateTime) } => self.keyword_call("ceil", &[Some(expr)]),
+            Sql::Floor { expr, field: CeilFloorKind::DateTimeField(DateTimeField::NoDateTime) } => {
+                self.keyword_call("floor", &[Some(expr)])
+            }
+            Sql::Position { expr, r#in } => self.keyword_call("position", &[Some(r#in), Some(expr)]),
+            Sql::Substring { expr, substring_from, substring_for, special: _, shorthand } => {
+                let first = Sql::value(ast::Value::Number("1".into(), false));
+                let args = [Some(expr.as_ref()), substring_from.as_deref().or(Some(&first)), substring_for.as_deref()];
+                self.keyword_call(if *shorthand { "substr" } else { "substring" }, &args)
+            }
+            Sql::Overlay { expr, overlay_what, overlay_from, overlay_for } => {
+                self.keyword_call("overlay", &[Some(expr), Some(overlay_what), Some(overlay_from), overlay_for.as_deref()])
+            }
+            Sql::Trim { trim_where, trim_what, expr, trim_characters } => {
+                let name = match trim_where {
+                    Some(TrimWhereField::Leading) => "ltrim",
+                    Some(TrimWhereField::Trailing) => "rtrim",
+                    Some(TrimWhereField::Both) | None => "btrim",
+                };
+                let args = self.exprs([expr.as_ref()].into_iter().chain(trim_what.as_deref()).chain(trim_characters.iter().flatten()))?;
+                self.call(name, args)
+            }
+            Sql::IsNormalized { .. } => Err(unsupported("IS NORMALIZED")),
+            Sql::Wildcard(_) | Sql::GroupingSets(_) | Sql::Cube(_) | Sql::Rollup(_) | Sql::Prefixed { .. } => {
+                Err(Error::user(SqlState::SYNTAX_ERROR, format!("syntax error at or near \"{node}\"")))
+            }
+            // The syntax of other dialects.
+            other => Err(unsupported(format!("the expression {other}"))),
+        }
+    }
+
+    fn cast_syntax(&mut self, kind: &CastKind, expr: &Sql, to: &ast::DataType) -> Result<Typed> {
+        match kind {
+            CastKind::Cast | CastKind::DoubleColon => self.cast_of(expr, to),
+            CastKind::TryCast | CastKind::SafeCast => {
+                let (value, to) = (self.expr(expr).and_then(|value| self.typed(value))?, super::types::arrow_type(to)?);
+                if !arrow::compute::can_cast_types(&value.ty, &to) || to == eddyline_types::sql_types::JSONB {
+                    return Err(unsupported(format!("TRY_CAST from {} to {}", pg_types::name(&value.ty), pg_types::name(&to))));
+                }
+                Ok(Typed::new(try_cast(value.expr, to.clone()), to))
+            }
+        }
+    }
+
+    fn case(&mut self, operand: Option<&Sql>, branches: &[ast::CaseWhen], otherwise: Option<&Sql>) -> Result<Typed> {
+        let written = branches.iter().map(|branch| &branch.condition);
+        let mut tests = match operand {
+            Some(operand) => self.exprs(written.chain([operand])).and_then(|values| self.comparable("=", values))?,
+            None => written.map(|condition| self.condition(condition, "CASE/WHEN")).collect::<Result<_>>()?,
+        };
+        let operand = tests.pop_if(|_| operand.is_some()).map(Box::new);
+        let results = self.exprs(branches.iter().map(|branch| &branch.result).chain(otherwise))?;
+        let mut results = self.unify("CASE", results)?;
+        let (ty, flavor) = (results[0].ty.clone(), results[0].flavor.clone());
+        let otherwise = results.pop_if(|_| otherwise.is_some()).map(|result| Box::new(result.expr));
+        let branches = tests.into_iter().zip(results).map(|(test, result)| (Box::new(test), Box::new(result.expr))).collect();
+        Ok(Typed { expr: Expr::Case(Case::new(operand, branches, otherwise)), ty, flavor })
+    }
+}

@@ -1,0 +1,175 @@
+//! Prefix and infix operators, by their symbols.
+
+use super::coercion::type_beside;
+use super::comparisons::comparison;
+use super::{Flavor, Typed, plain_arguments};
+use crate::bind::query::{QueryBinder, refuse};
+use arrow::datatypes::DataType;
+use datafusion::logical_expr::{Expr, Like};
+use datafusion::scalar::ScalarValue;
+use eddyline_expr::errors::from_datafusion;
+use eddyline_expr::functions::resolve::unknown;
+use eddyline_expr::functions::types::Type;
+use eddyline_expr::operators::numeric::constant_quotient;
+use eddyline_expr::operators::types::resolve;
+use eddyline_expr::operators::{Arithmetic, no_operator};
+use eddyline_types::sql_types::JSONB;
+use eddyline_types::{Error, Result, SqlState};
+use sqlparser::ast::{self, BinaryOperator, Expr as Sql, UnaryOperator};
+
+pub(super) fn symbol(op: &BinaryOperator) -> String {
+    match op {
+        BinaryOperator::PGCustomBinaryOperator(parts) => parts.last().cloned().unwrap_or_default(),
+        other => other.to_string(),
+    }
+}
+
+/// The type of an untyped operand next to one of type `other`.
+fn counterpart(op: Arithmetic, value: &Typed, other: &DataType) -> DataType {
+    match (op, other) {
+        (Arithmetic::Add, DataType::Date32 | DataType::Timestamp(..) | DataType::Time64(_)) => Type::Interval.arrow(),
+        (Arithmetic::Multiply | Arithmetic::Divide, DataType::Interval(_) | DataType::Time64(_)) => DataType::Float64,
+        // Two parameters.
+        (_, DataType::Null) => DataType::Int32,
+        _ => type_beside(value, other),
+    }
+}
+
+impl QueryBinder<'_> {
+    pub(super) fn prefix(&mut self, op: UnaryOperator, operand: &Sql) -> Result<Typed> {
+        let value = match (op, operand) {
+            (UnaryOperator::Not, _) => return Ok(Typed::boolean(self.condition(operand, "NOT")?).negated_if(true)),
+            (UnaryOperator::Minus, Sql::Value(ast::ValueWithSpan { value: ast::Value::Number(digits, _), .. })) => {
+                return self.number(&format!("-{digits}"));
+            }
+            _ => self.expr(operand)?,
+        };
+        let is_signed = value.is_untyped() || value.ty.is_numeric() || matches!(value.ty, DataType::Interval(_));
+        let function = match op {
+            UnaryOperator::Plus if is_signed => return Ok(value),
+            UnaryOperator::Minus if is_signed => return self.negative(value),
+            UnaryOperator::PGAbs => "abs",
+            UnaryOperator::PGSquareRoot => "sqrt",
+            UnaryOperator::PGCubeRoot => "cbrt",
+            UnaryOperator::PGPrefixFactorial | UnaryOperator::PGPostfixFactorial => "factorial",
+            UnaryOperator::BitwiseNot => "~",
+            other => return Err(unknown(&other.to_string(), &[value.ty])),
+        };
+        self.call(function, vec![value])
+    }
+
+    /// Subtraction from zero checks for overflow, and gives no negative zero.
+    fn negative(&mut self, value: Typed) -> Result<Typed> {
+        if value.ty.is_decimal() {
+            return Ok(Typed::new(Expr::Negative(Box::new(value.expr)), value.ty));
+        }
+        let zero = ScalarValue::new_zero(if value.is_untyped() { &DataType::Int32 } else { &value.ty }).map_err(from_datafusion)?;
+        self.arithmetic(Arithmetic::Subtract, Typed::literal(zero), value)
+    }
+
+    pub(super) fn infix(&mut self, left: &Sql, symbol: &str, right: &Sql) -> Result<Typed> {
+        if matches!(symbol, "AND" | "OR") {
+            let (left, right) = (self.condition(left, symbol)?, self.condition(right, symbol)?);
+            return Ok(Typed::boolean(if symbol == "AND" { left.and(right) } else { left.or(right) }));
+        }
+        let left = self.expr(left)?;
+        let right = if matches!(left.flavor, Flavor::Row(_)) { self.row_operand(right)? } else { self.expr(right)? };
+        self.operator(symbol, left, right)
+    }
+
+    pub fn operator(&mut self, symbol: &str, left: Typed, right: Typed) -> Result<Typed> {
+        if let Some(op) = comparison(symbol) {
+            return self.compare(op, left, right).map(Typed::boolean);
+        }
+        if let Some(op) = Arithmetic::ALL.into_iter().find(|op| op.symbol() == symbol && left.ty != JSONB) {
+            return self.arithmetic(op, left, right);
+        }
+        match symbol {
+            "OVERLAPS" => self.overlaps(left, right),
+            "~~" | "~~*" | "!~~" | "!~~*" => {
+                if ![&left, &right].iter().all(|side| side.is_untyped() || side.ty.is_string() || side.ty == DataType::Binary) {
+                    return Err(no_operator(&left.ty, symbol, &right.ty));
+                }
+                let mut text = |side: Typed| {
+                    let side = if side.ty == DataType::Binary {
+                        self.call("convert_from", vec![side, Typed::literal("UTF8")])?
+                    } else {
+                        self.padded(side)?
+                    };
+                    self.convert(side, &DataType::Utf8).map(|side| Box::new(side.expr))
+                };
+                Ok(Typed::boolean(Expr::Like(Like::new(symbol.starts_with('!'), text(left)?, text(right)?, None, symbol.ends_with('*')))))
+            }
+            _ => self.call(symbol, vec![left, right]),
+        }
+    }
+
+    fn arithmetic(&mut self, op: Arithmetic, mut left: Typed, mut right: Typed) -> Result<Typed> {
+        if [&left, &right].iter().all(|side| side.is_untyped() && side.expr.as_literal().is_some()) {
+            let message = format!("operator is not unique: unknown {} unknown", op.symbol());
+            return Err(Error::user(SqlState::AMBIGUOUS_FUNCTION, message).with_hint("You might need to add explicit type casts."));
+        }
+        let type_of = |side: &Typed, other: &Typed| if side.is_untyped() { counterpart(op, side, &other.ty) } else { side.ty.clone() };
+        let types = (type_of(&left, &right), type_of(&right, &left));
+        let resolved = resolve(op, &types.0, &types.1).ok_or_else(|| no_operator(&left.ty, op.symbol(), &right.ty))?;
+        (left, right) = (self.convert(left, &types.0)?, self.convert(right, &types.1)?);
+        if let (Arithmetic::Divide, Some(dividend), Some(divisor)) = (op, left.expr.as_literal(), right.expr.as_literal())
+            && let Some(quotient) = constant_quotient(dividend, divisor)
+        {
+            return Ok(Typed::literal(quotient));
+        }
+        if let Some(zone) = self.binder.zone.clone().filter(|_| !resolved.result.is_numeric()) {
+            (left, right) = (self.convert(left, &resolved.left)?, self.convert(right, &resolved.right)?);
+            if let DataType::Timestamp(_, Some(_)) = resolved.result {
+                let (time, step) = if left.ty == resolved.result { (left, right) } else { (right, left) };
+                let step = if op == Arithmetic::Add { step } else { self.negative(step)? };
+                return self.call("eddy_add_in_zone", vec![time, step, Typed::literal(&*zone)]);
+            }
+        }
+        Ok(Typed::new(op.call(left.expr, right.expr), resolved.result))
+    }
+
+    fn overlaps(&mut self, left: Typed, right: Typed) -> Result<Typed> {
+        let mut ends = Vec::new();
+        for period in [left, right] {
+            let Ok([(_, start), (_, end)]) = <[_; 2]>::try_from(self.fields(period)?) else {
+                return Err(Error::user(SqlState::SYNTAX_ERROR, "wrong number of parameters on a side of OVERLAPS expression"));
+            };
+            let end = if matches!(end.ty, DataType::Interval(_)) { self.operator("+", start.clone(), end)? } else { end };
+            ends.extend([start, end]);
+        }
+        self.call("overlaps", ends)
+    }
+
+    pub(super) fn like(
+        &mut self,
+        text: &Sql,
+        symbol: &str,
+        any: bool,
+        pattern: &Sql,
+        escape: Option<&ast::ValueWithSpan>,
+    ) -> Result<Typed> {
+        // The parser takes `ALL (..)` and `SOME (..)` for calls.
+        let quantified = match pattern {
+            Sql::Function(call) if matches!(call.name.to_string().to_lowercase().as_str(), "all" | "some") => {
+                let patterns = if let ast::FunctionArguments::Subquery(query) = &call.args {
+                    vec![Sql::Subquery(query.clone())]
+                } else {
+                    plain_arguments(call)?
+                };
+                <[Sql; 1]>::try_from(patterns).ok().map(|[patterns]| (patterns, call.name.to_string().eq_ignore_ascii_case("all")))
+            }
+            _ => any.then(|| (pattern.clone(), false)),
+        };
+        if let Some((patterns, all)) = quantified {
+            refuse(&[(escape.is_some(), "ESCAPE with ANY or ALL")])?;
+            return self.quantified(text, symbol, &patterns, all);
+        }
+        let (text, mut pattern) = (self.expr(text)?, self.expr(pattern)?);
+        if let Some(escape) = escape {
+            let escape = self.literal(&escape.value)?;
+            pattern = self.call("like_escape", vec![pattern, escape])?;
+        }
+        self.operator(symbol, text, pattern)
+    }
+}

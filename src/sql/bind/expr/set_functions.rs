@@ -1,0 +1,89 @@
+//! Set-returning functions. Each is a function that returns an array, whose elements a plan node then expands.
+
+use super::Typed;
+use super::calls::types_of;
+use crate::bind::query::QueryBinder;
+use crate::bind::query::scope::CallKind;
+use arrow::datatypes::DataType;
+use eddyline_expr::functions::resolve::unknown;
+use eddyline_types::Result;
+use std::mem::take;
+
+impl QueryBinder<'_> {
+    /// One row for each element of an array.
+    pub fn elements(&mut self, name: &str, array: Typed) -> Result<Typed> {
+        let element = array.element_type().cloned().ok_or_else(|| unknown(name, std::slice::from_ref(&array.ty)))?;
+        self.hoist(self.levels.len() - 1, CallKind::SetReturning, name, array.expr, element)
+    }
+
+    /// The row number of the set-returning calls so far.
+    pub fn ordinality(&mut self) -> Result<Typed> {
+        let mut lengths = Vec::new();
+        for call in self.level().calls.clone().into_iter().filter(|call| call.kind == CallKind::SetReturning) {
+            let array = Typed::new(call.expr, DataType::new_list(call.ty, true));
+            lengths.push(self.call("eddy_length", vec![array])?);
+        }
+        if lengths.is_empty() {
+            return Ok(Typed::literal(1i64));
+        }
+        let longest = self.call("greatest", lengths)?;
+        self.call("generate_series", vec![Typed::literal(1i64), longest])
+    }
+
+    pub(super) fn set_function(&mut self, name: &str, args: &mut Vec<Typed>) -> Result<Option<Typed>> {
+        let function = match name {
+            "generate_series" => return self.series(take(args)).map(Some),
+            "unnest" if !args.is_empty() => {
+                let columns = take(args)
+                    .into_iter()
+                    .map(|array| Ok((name.to_owned(), self.flattened(array).and_then(|all| self.elements(name, all))?)));
+                let mut columns = columns.collect::<Result<Vec<_>>>()?;
+                return if columns.len() == 1 { Ok(Some(columns.remove(0).1)) } else { self.row(columns).map(Some) };
+            }
+            "jsonb_each" | "json_each" | "jsonb_each_text" | "json_each_text" => {
+                let values = self.call(
+                    if name.ends_with("text") { "eddy_jsonb_object_values_text" } else { "eddy_jsonb_object_values" },
+                    args.clone(),
+                )?;
+                let columns =
+                    vec![("key".into(), self.call("jsonb_object_keys", take(args))?), ("value".into(), self.elements("value", values)?)];
+                return self.row(columns).map(Some);
+            }
+            "jsonb_path_query" => {
+                *args = vec![self.call("jsonb_path_query_array", take(args))?];
+                "eddy_jsonb_array_elements"
+            }
+            "_pg_expandarray" => "eddy_expandarray",
+            "jsonb_array_elements" | "json_array_elements" => "eddy_jsonb_array_elements",
+            "jsonb_array_elements_text" | "json_array_elements_text" => "eddy_jsonb_array_elements_text",
+            "jsonb_object_keys" | "json_object_keys" => "eddy_jsonb_object_keys",
+            "string_to_table" => "string_to_array",
+            "regexp_split_to_table" => "regexp_split_to_array",
+            "regexp_matches" => "eddy_regexp_matches",
+            "generate_subscripts" => "eddy_subscripts",
+            _ => return Ok(None),
+        };
+        let is_from_zero = name == "generate_subscripts" && args.first().is_some_and(|array| matches!(array.flavor, super::Flavor::Vector));
+        let value = self.registered(function, take(args)).and_then(|array| self.elements(name, array))?;
+        if is_from_zero { self.operator("-", value, Typed::literal(1)).map(Some) } else { Ok(Some(value)) }
+    }
+
+    fn series(&mut self, mut args: Vec<Typed>) -> Result<Typed> {
+        if args.len() == 2 {
+            args.push(Typed::literal(1));
+        }
+        let mut array = self.registered("eddy_generate_series", args.clone())?;
+        match (array.element_type(), self.binder.zone.clone()) {
+            (Some(DataType::Timestamp(_, Some(_))), Some(zone)) if args.len() == 3 => {
+                args.push(Typed::literal(&*zone));
+                array = self.registered("eddy_generate_series", args)?;
+            }
+            (Some(DataType::Decimal256(..)), _) if types_of(&args).iter().all(DataType::is_numeric) => {
+                let scaled = self.unify("generate_series", args)?.remove(0).ty;
+                array = self.convert(array, &DataType::new_list(scaled, true))?;
+            }
+            _ => {}
+        }
+        self.elements("generate_series", array)
+    }
+}

@@ -1,0 +1,146 @@
+//! A bound expression with its type, and the keys by which values compare.
+
+use crate::bind::query::{plans, refuse};
+use arrow::array::{RecordBatch, RecordBatchOptions};
+use arrow::datatypes::{DataType, Schema};
+use datafusion::logical_expr::{Case, Expr, SortExpr, Volatility, lit};
+use datafusion::scalar::ScalarValue;
+use eddyline_expr::errors::from_datafusion;
+use eddyline_expr::walk::Walk;
+use eddyline_expr::{CompiledExpr, functions, intervals, ordering};
+use eddyline_types::Result;
+use sqlparser::ast::{OrderByExpr, OrderByOptions};
+use std::rc::Rc;
+use std::sync::Arc;
+
+/// Operators and calls in one expression. Constructs that repeat an operand double it at each level of nesting.
+const MAX_NODES: usize = 200_000;
+
+#[derive(Clone)]
+pub(crate) struct Typed {
+    pub expr: Expr,
+    /// `Null` for a string literal, NULL or parameter that takes its type from its context.
+    pub ty: DataType,
+    pub flavor: Flavor,
+}
+
+/// What PostgreSQL knows about a value beyond its Arrow type.
+#[derive(Clone)]
+pub(crate) enum Flavor {
+    Plain,
+    /// `char(n)`, held without its padding.
+    Char(u32),
+    /// `regclass`, `regtype` or `regnamespace`: a number that is displayed as a name.
+    ObjectId(&'static str),
+    /// `int2vector` and `oidvector`: subscripts start at 0, and blanks separate the elements.
+    Vector,
+    /// A row constructor with its fields as written.
+    Row(Rc<[Typed]>),
+}
+
+impl Typed {
+    pub fn new(expr: Expr, ty: DataType) -> Self {
+        Typed { expr, ty, flavor: Flavor::Plain }
+    }
+
+    pub fn boolean(expr: Expr) -> Self {
+        Typed::new(expr, DataType::Boolean)
+    }
+
+    pub fn literal(value: impl Into<ScalarValue>) -> Self {
+        let value = value.into();
+        Typed { ty: value.data_type(), expr: lit(value), flavor: Flavor::Plain }
+    }
+
+    pub fn untyped(text: Option<&str>) -> Self {
+        Typed::new(lit(ScalarValue::from(text)), DataType::Null)
+    }
+
+    pub fn is_untyped(&self) -> bool {
+        self.ty == DataType::Null
+    }
+
+    pub fn is_null(&self) -> bool {
+        self.expr.as_literal().is_some_and(ScalarValue::is_null)
+    }
+
+    /// The text of a string literal.
+    pub fn text(&self) -> Option<&str> {
+        self.expr.as_literal()?.try_as_str()?
+    }
+
+    /// The value of an integer literal.
+    pub fn integer(&self) -> Option<i64> {
+        i64::try_from(self.expr.as_literal().filter(|_| self.ty.is_integer())?.cast_to(&DataType::Int64).ok()?).ok()
+    }
+
+    pub fn element_type(&self) -> Option<&DataType> {
+        if let DataType::List(element) = &self.ty { Some(element.data_type()) } else { None }
+    }
+
+    pub fn negated_if(self, negated: bool) -> Self {
+        if negated { Typed::boolean(Expr::Not(Box::new(self.expr))) } else { self }
+    }
+
+    pub fn is_larger_than(&self, nodes: usize) -> bool {
+        let mut budget = 0..nodes;
+        self.expr.has(|part| !matches!(part, Expr::Literal(..) | Expr::Column(_)) && budget.next().is_none())
+    }
+
+    pub(super) fn within_limits(self) -> Result<Self> {
+        if self.is_larger_than(MAX_NODES) { Err(crate::parse::too_deep()) } else { Ok(self) }
+    }
+}
+
+pub(crate) fn null(ty: &DataType) -> Result<Expr> {
+    ScalarValue::try_from(ty).map(lit).map_err(from_datafusion)
+}
+
+pub(crate) fn when(condition: Expr, then: Expr, otherwise: Option<Expr>) -> Expr {
+    Expr::Case(Case::new(None, vec![(Box::new(condition), Box::new(then))], otherwise.map(Box::new)))
+}
+
+/// Calls one of the binder's own functions with arguments of the right types.
+pub(super) fn internal(name: &str, args: Vec<Expr>) -> Expr {
+    functions::find(name).expect("the binder's functions are registered").call(args)
+}
+
+/// Bytes that order as the value does, and from which [`unpack`] restores it.
+pub(crate) fn pack(value: Expr) -> Expr {
+    internal("eddy_pack", vec![value])
+}
+
+pub(crate) fn unpack(packed: Expr, ty: &DataType) -> Result<Expr> {
+    Ok(internal("eddy_unpack", vec![null(ty)?, packed]))
+}
+
+/// What the engine compares and sorts in place of a value.
+pub(crate) fn equality_key(value: Typed) -> Expr {
+    match value.ty {
+        DataType::Interval(_) => intervals::span(value.expr),
+        ty if ordering::needs_key(&ty) => internal("eddy_sort_key", vec![value.expr]),
+        _ => value.expr,
+    }
+}
+
+pub(crate) fn sort_key(value: Typed, item: &OrderByExpr) -> Result<SortExpr> {
+    let OrderByExpr { expr: _, options: OrderByOptions { asc, nulls_first }, with_fill } = item;
+    refuse(&[(with_fill.is_some(), "WITH FILL")])?;
+    let ascending = asc.unwrap_or(true);
+    Ok(equality_key(value).sort(ascending, nulls_first.unwrap_or(!ascending)))
+}
+
+/// The value of an expression that is the same in every execution.
+pub(crate) fn constant(expr: &Expr) -> Result<Option<ScalarValue>> {
+    let varies = |part: &Expr| match part {
+        Expr::ScalarFunction(call) => call.func.signature().volatility != Volatility::Immutable,
+        Expr::Column(_) | Expr::OuterReferenceColumn(..) | Expr::Placeholder(_) => true,
+        other => plans::subquery_of(other).is_some(),
+    };
+    if expr.as_literal().is_some() || expr.has(varies) {
+        return Ok(expr.as_literal().cloned());
+    }
+    let row = RecordBatch::try_new_with_options(Arc::new(Schema::empty()), Vec::new(), &RecordBatchOptions::new().with_row_count(Some(1)))?;
+    let values = CompiledExpr::from_logical(expr, row.schema_ref())?.evaluate_strict(&row)?;
+    ScalarValue::try_from_array(&values, 0).map(Some).map_err(from_datafusion)
+}

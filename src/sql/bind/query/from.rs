@@ -1,0 +1,243 @@
+//! The items of FROM: relations, views and subqueries.
+
+use super::scope::{FromItem, NameScope, RangeVariable, ScopeColumn};
+use super::{OrderSource, QueryBinder, RowOrder, RowSet, parse_query, plans, refuse, unsupported};
+use crate::bind::Binder;
+use crate::bind::expr::{Flavor, Typed};
+use crate::bind::names::{Qualified, folded};
+use crate::bind::utility::verify::DEFINITION;
+use arrow::datatypes::DataType;
+use datafusion::common::TableReference;
+use datafusion::common::tree_node::Transformed;
+use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, TableScan, TableSource};
+use eddyline_expr::bound::RelationSource;
+use eddyline_expr::errors::from_datafusion;
+use eddyline_expr::pg_types;
+use eddyline_expr::walk::{Walk, WalkPlan};
+use eddyline_protocol::catalog::DEFAULT_SCHEMA;
+use eddyline_protocol::rights::{Object, Right};
+use eddyline_protocol::{Relation, RelationKind};
+use eddyline_types::{Error, Result, SqlState};
+use sqlparser::ast::{self, FunctionArg, FunctionArgExpr, Ident, ObjectName, TableAlias, TableFactor, TableSampleKind};
+use std::sync::Arc;
+
+const MAX_VIEW_DEPTH: usize = 64;
+
+/// The catalog's columns of types `int2vector` and `oidvector`.
+const VECTORS: [&str; 5] = ["indkey", "indclass", "indoption", "indcollation", "proargtypes"];
+
+pub(crate) fn scan(name: &str, source: Arc<dyn TableSource>) -> Result<RowSet> {
+    let plan = LogicalPlanBuilder::scan(TableReference::bare(name), source, None).and_then(|b| b.build()).map_err(from_datafusion)?;
+    Ok(RowSet { columns: ScopeColumn::all(plan.schema()), plan, order: RowOrder::default() })
+}
+
+/// Applies the column names of an alias.
+pub(super) fn renamed(mut columns: Vec<ScopeColumn>, alias: &TableAlias) -> Result<Vec<ScopeColumn>> {
+    let TableAlias { explicit: _, name, columns: names, at } = alias;
+    refuse(&[(at.is_some(), "AT in an alias"), (names.iter().any(|c| c.data_type.is_some()), "a column definition list for this item")])?;
+    if names.len() > columns.len() {
+        let message = format!("table \"{}\" has {} columns available but {} columns specified", folded(name), columns.len(), names.len());
+        return Err(Error::user(SqlState::INVALID_COLUMN_REFERENCE, message));
+    }
+    columns.iter_mut().zip(names).for_each(|(column, given)| column.name = folded(&given.name));
+    Ok(columns)
+}
+
+impl FromItem {
+    pub(crate) fn named(rows: RowSet, name: &str) -> Self {
+        let RowSet { plan, columns, mut order } = rows;
+        if matches!(order.source, OrderSource::Clause | OrderSource::Sorted) {
+            order.source = OrderSource::Inherited;
+        }
+        FromItem { plan, scope: NameScope::of(RangeVariable { name: name.to_owned(), columns, ..RangeVariable::default() }), order }
+    }
+
+    /// An alias hides the names of all tables inside.
+    pub(super) fn aliased(mut self, alias: Option<&TableAlias>) -> Result<Self> {
+        let Some(alias) = alias else { return Ok(self) };
+        let only = self.scope.tables.pop().filter(|_| self.scope.tables.is_empty()).unwrap_or_default();
+        let table = RangeVariable { name: folded(&alias.name), schema: None, columns: renamed(self.scope.columns, alias)?, ..only };
+        Ok(FromItem { scope: NameScope::of(table), ..self })
+    }
+}
+
+impl QueryBinder<'_> {
+    /// `lateral` counts the innermost levels that hold the preceding items. Only functions and LATERAL subqueries see those.
+    pub fn table_factor(&mut self, factor: &TableFactor, lateral: usize) -> Result<FromItem> {
+        match factor {
+            TableFactor::Table { name, alias, args, with_hints, version, with_ordinality, partitions, json_path, sample, index_hints } => {
+                refuse(&[
+                    (!with_hints.is_empty() || !index_hints.is_empty(), "a table hint"),
+                    (!partitions.is_empty(), "PARTITION"),
+                    (json_path.is_some(), "a JSON path in FROM"),
+                    (*with_ordinality && args.is_none(), "WITH ORDINALITY on a table"),
+                    (args.as_ref().is_some_and(|args| args.settings.is_some()), "SETTINGS"),
+                ])?;
+                let mut item = match args {
+                    Some(args) => self.table_function(name, &args.args, *with_ordinality, alias.as_ref())?,
+                    None => self.table(name)?.aliased(alias.as_ref())?,
+                };
+                if let Some(version) = version {
+                    item.plan = self.as_of(item.plan, name, version)?;
+                }
+                self.sampled(item, sample.as_ref())
+            }
+            TableFactor::Derived { lateral: is_lateral, subquery, alias, sample } => {
+                let hidden = self.levels.split_off(self.levels.len() - if *is_lateral { 0 } else { lateral });
+                let rows = self.query(subquery)?;
+                self.levels.extend(hidden);
+                self.sampled(FromItem::named(rows, "").aliased(alias.as_ref())?, sample.as_ref())
+            }
+            TableFactor::Function { lateral: _, name, args, with_ordinality, alias } => {
+                self.table_function(name, args, *with_ordinality, alias.as_ref())
+            }
+            TableFactor::UNNEST { alias, array_exprs, with_offset, with_offset_alias: _, with_ordinality } => {
+                refuse(&[(*with_offset, "WITH OFFSET")])?;
+                let args: Vec<FunctionArg> =
+                    array_exprs.iter().map(|array| FunctionArg::Unnamed(FunctionArgExpr::Expr(array.clone()))).collect();
+                self.table_function(&vec![Ident::new("unnest")].into(), &args, *with_ordinality, alias.as_ref())
+            }
+            TableFactor::NestedJoin { table_with_joins, alias } => self.joined_table(table_with_joins, lateral)?.aliased(alias.as_ref()),
+            TableFactor::TableFunction { .. } => Err(unsupported("TABLE()")),
+            TableFactor::JsonTable { .. } | TableFactor::OpenJsonTable { .. } => Err(unsupported("JSON_TABLE")),
+            TableFactor::Pivot { .. } | TableFactor::Unpivot { .. } => Err(unsupported("PIVOT or UNPIVOT")),
+            TableFactor::MatchRecognize { .. } => Err(unsupported("MATCH_RECOGNIZE")),
+            TableFactor::XmlTable { .. } => Err(unsupported("XMLTABLE")),
+            TableFactor::SemanticView { .. } => Err(unsupported("SEMANTIC_VIEW")),
+        }
+    }
+
+    pub(super) fn table(&mut self, written: &ObjectName) -> Result<FromItem> {
+        let (binder, name) = (self.binder, self.binder.qualified(written)?);
+        if let Some(rows) = name.schema.is_none().then(|| self.common_table(&name.name)).transpose()?.flatten() {
+            return Ok(FromItem::named(rows, &name.name));
+        }
+        if let Some(source) = binder.system_table(&name) {
+            return self.system_table(&name, source);
+        }
+        let defined = name.name.strip_suffix(DEFINITION);
+        if let Some(view) = defined.and_then(|view| binder.find(&Qualified { schema: name.schema.clone(), name: view.to_owned() })) {
+            binder.allow(Right::Select, &Object::Relation(view.id))?;
+            return Ok(FromItem::named(self.view(view)?, &view.name));
+        }
+        let relation = binder.find(&name).ok_or_else(|| binder.unknown_relation(&name))?;
+        binder.read(relation)?;
+        let is_target = self.nesting == 1 && binder.bare.get() == Some(relation.id);
+        let mut item = match relation.kind {
+            RelationKind::View => FromItem::named(self.view(relation)?, &name.name),
+            _ => self.stored(relation, &name.name, is_target)?,
+        };
+        item.scope.tables[0].schema = Some(relation.schema_name.clone());
+        Ok(item)
+    }
+
+    /// A scan of all stored columns. Hidden ones have a name only if `shows_hidden`.
+    pub fn stored(&mut self, relation: &Relation, name: &str, shows_hidden: bool) -> Result<FromItem> {
+        let mut rows = scan(&self.fresh(&relation.name).name, Arc::new(RelationSource::new(relation.id, relation.schema())))?;
+        let key = relation.key.iter().filter(|_| relation.kind == RelationKind::Table).map(|at| rows.columns[*at].column.clone()).collect();
+        let visible = rows.columns.into_iter().zip(&relation.columns).filter_map(|(column, definition)| {
+            let name =
+                if shows_hidden { &definition.name } else { definition.name_for(self.binder.viewing).filter(|_| !definition.hidden)? };
+            let flavor =
+                definition.length.filter(|length| length.blanks_ignored).map_or(Flavor::Plain, |length| Flavor::Char(length.chars));
+            Some(ScopeColumn { name: name.to_owned(), flavor, ..column })
+        });
+        rows.columns = visible.collect();
+        let mut item = FromItem::named(rows, name);
+        item.scope.tables[0].key = key;
+        Ok(item)
+    }
+
+    fn system_table(&mut self, name: &Qualified, source: Arc<dyn TableSource>) -> Result<FromItem> {
+        if self.binder.for_view {
+            return Err(Error::unsupported(format!("a materialized view or sink cannot read the system table \"{}\"", name.name)));
+        }
+        self.inference.reads_catalog = true;
+        let mut rows = scan(&self.fresh(&name.name).name, source)?;
+        rows.plan = self.binder.own_rows(&name.name, rows.plan)?;
+        for column in rows.columns.iter_mut().filter(|column| VECTORS.contains(&column.name.as_str()) && column.ty.is_nested()) {
+            column.flavor = Flavor::Vector;
+        }
+        let key = rows.columns.iter().filter(|column| column.name == "oid").map(|column| column.column.clone()).collect();
+        let mut item = FromItem::named(rows, &name.name);
+        (item.scope.tables[0].key, item.scope.tables[0].schema) = (key, Some(name.schema.clone().unwrap_or_else(|| "pg_catalog".into())));
+        Ok(item)
+    }
+
+    /// The query of a view, bound with the view's search path and its owner's privileges.
+    pub fn view(&mut self, view: &Relation) -> Result<RowSet> {
+        let outer = self.binder;
+        if outer.expanding >= MAX_VIEW_DEPTH {
+            return Err(Error::user(SqlState::STATEMENT_TOO_COMPLEX, format!("views are nested more than {MAX_VIEW_DEPTH} deep")));
+        }
+        let query = parse_query(view.query.as_deref().unwrap_or_default())?;
+        let (path, mut context) = ([view.schema_name.clone(), DEFAULT_SCHEMA.to_owned()], outer.context);
+        context.search_path = &path;
+        if !context.catalog.is_superuser(context.user) {
+            context.user = &view.owner;
+        }
+        let mut inner = Binder::new(outer.parsed, &context, &[], outer.for_view);
+        (inner.expanding, inner.viewing, inner.zone) = (outer.expanding + 1, Some(view.id), outer.zone_of(view)?);
+        let mut rows =
+            QueryBinder::new(&inner, self.inference).query(&query).map_err(|e| e.context(format!("in view \"{}\"", view.name)))?;
+        outer.reads.borrow_mut().extend(inner.reads.take());
+        let names: Vec<&String> = view.columns.iter().filter(|column| !column.hidden).map(|column| &column.name).collect();
+        if rows.columns.len() < names.len() {
+            return Err(Error::user(SqlState::UNDEFINED_COLUMN, format!("the query of view \"{}\" has lost columns", view.name)));
+        }
+        rows.columns = rows.columns.into_iter().zip(names).map(|(column, name)| ScopeColumn { name: name.clone(), ..column }).collect();
+        Ok(rows)
+    }
+
+    /// `FOR SYSTEM_TIME AS OF` an epoch, Unix seconds, a timestamp, or an interval before now.
+    fn as_of(&mut self, plan: LogicalPlan, name: &ObjectName, version: &ast::TableVersion) -> Result<LogicalPlan> {
+        let ast::TableVersion::ForSystemTimeAsOf(written) = version else {
+            return Err(Error::user(SqlState::SYNTAX_ERROR, format!("\"{version}\" is not FOR SYSTEM_TIME AS OF")));
+        };
+        if self.binder.for_view {
+            return Err(unsupported("FOR SYSTEM_TIME in a view or sink").with_hint("Put it in the query that reads the view."));
+        }
+        let mut moment = self.detached(written, "FOR SYSTEM_TIME")?;
+        if moment.expr.has(|part| matches!(part, Expr::Placeholder(_) | Expr::OuterReferenceColumn(..)))
+            || plans::has_subquery(&moment.expr)
+        {
+            return Err(Error::unsupported("FOR SYSTEM_TIME AS OF takes no parameters, columns or subqueries"));
+        }
+        if let DataType::Interval(_) = moment.ty {
+            moment = self.call("now", Vec::new()).and_then(|now| self.operator("-", now, moment))?;
+        }
+        if !moment.ty.is_integer() {
+            moment = self.convert(moment, &pg_types::timestamptz())?;
+        }
+        let past = plan.map_all_up(|node| {
+            let LogicalPlan::TableScan(scan) = &node else { return Ok(Transformed::no(node)) };
+            let Some(source) = scan.source.downcast_ref::<RelationSource>() else { return Ok(Transformed::no(node)) };
+            let source = Arc::new(RelationSource { as_of: source.as_of.clone().or_else(|| Some(moment.expr.clone())), ..source.clone() });
+            Ok(Transformed::yes(LogicalPlan::TableScan(TableScan { source, ..scan.clone() })))
+        });
+        match past.map_err(from_datafusion)? {
+            past if past.transformed => Ok(past.data),
+            _ => Err(Error::unsupported(format!("\"{name}\" has no history to read"))
+                .with_hint("FOR SYSTEM_TIME is for tables, materialized views, and views over them.")),
+        }
+    }
+
+    /// An expression of a clause that has no input columns.
+    pub fn detached(&mut self, expr: &ast::Expr, clause: &'static str) -> Result<Typed> {
+        self.enter(&FromItem::one_row(), clause);
+        let value = self.expr(expr)?;
+        self.leave();
+        Ok(value)
+    }
+
+    /// Both sampling methods select each row independently.
+    fn sampled(&mut self, item: FromItem, sample: Option<&TableSampleKind>) -> Result<FromItem> {
+        let Some(TableSampleKind::BeforeTableAlias(sample) | TableSampleKind::AfterTableAlias(sample)) = sample else { return Ok(item) };
+        let ast::TableSample { modifier: _, name: _, quantity, seed, bucket, offset } = sample.as_ref();
+        refuse(&[(seed.is_some(), "TABLESAMPLE ... REPEATABLE"), (self.binder.for_view, "TABLESAMPLE in a view or sink")])?;
+        let percent = quantity.as_ref().filter(|quantity| quantity.unit.is_none() && bucket.is_none() && offset.is_none());
+        let percent = self.detached(&percent.ok_or_else(|| unsupported("TABLESAMPLE without a percentage"))?.value, "TABLESAMPLE")?;
+        let (draw, share) = (self.call("random", Vec::new())?, self.operator("/", percent, Typed::literal(100f64))?);
+        Ok(FromItem { plan: plans::filter(item.plan, Some(self.operator("<", draw, share)?.expr))?, ..item })
+    }
+}

@@ -1,0 +1,244 @@
+//! The query binder: from sqlparser's AST to a typed DataFusion plan, by PostgreSQL's rules.
+//!
+//! Names are resolved in [`scope`]s, never in a plan's schema. Every plan column has a name that is unique in its statement, so
+//! no later rewrite can capture another one. AST nodes are destructured in full: a clause is implemented or refused by name.
+//!
+//! Reading order: this file, [`scope`], [`select`], [`from`], [`grouping`], then `bind::expr`.
+
+pub(super) mod client;
+mod ctes;
+mod from;
+mod grouping;
+mod joins;
+mod limit;
+pub(super) mod lookup;
+pub(super) mod origin;
+pub(crate) mod plans;
+pub(super) mod scope;
+mod select;
+mod set_operations;
+mod statement;
+mod table_functions;
+
+pub(super) use from::scan;
+pub(crate) use statement::{Planned, bind_select, bind_text, parse_query};
+
+use super::expr::{Flavor, FunctionFrame, Typed};
+use super::{Binder, output};
+use arrow::datatypes::DataType;
+use datafusion::common::Column;
+use datafusion::logical_expr::{Expr, LogicalPlan, SortExpr};
+use eddyline_types::{Error, Result};
+use scope::{QueryLevel, ScopeColumn};
+use sqlparser::ast::{Query, SetExpr, Spanned};
+
+/// Plan columns of one statement. Views and functions are expanded at each use, which can double with every level.
+const MAX_NAMES: usize = 1_000_000;
+
+/// What binding learns about a whole statement. If something is learnt after it was needed, the statement is bound again.
+#[derive(Default)]
+pub(crate) struct Inference {
+    /// Plan names given so far.
+    names: usize,
+    pub parameters: Vec<Option<DataType>>,
+    /// Parameters that were taken for text because nothing had determined their type.
+    pub guessed: Vec<usize>,
+    /// Some expression refers to an enclosing query.
+    pub correlated: bool,
+    /// A system table is read. Its `oid`, `regproc` and `"char"` columns are numbers or text here, so they compare loosely.
+    pub reads_catalog: bool,
+    /// The nullable side of an outer join is referred to as a whole row, which is NULL where there is no match.
+    pub marks_matches: bool,
+    /// The order in which a function returns its rows matters.
+    pub numbers_rows: bool,
+}
+
+/// Binds the queries and expressions of one statement.
+pub(crate) struct QueryBinder<'b> {
+    pub binder: &'b Binder<'b>,
+    pub inference: &'b mut Inference,
+    /// The enclosing queries, outermost first.
+    pub levels: Vec<QueryLevel>,
+    pub ctes: Vec<ctes::CommonTable>,
+    /// The SQL function whose body is being bound.
+    pub function: Option<FunctionFrame>,
+    /// Queries that are being bound, this one included.
+    pub nesting: usize,
+    /// The changes of the statement so far; `None`: it may make none.
+    pub steps: Option<Vec<super::dml::PendingStep>>,
+}
+
+/// Why rows have an order.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum OrderSource {
+    #[default]
+    None,
+    /// A set-returning function. The keys exist only with [`Inference::numbers_rows`].
+    Function,
+    /// ORDER BY in a subquery or view.
+    Inherited,
+    /// The query's own ORDER BY.
+    Clause,
+    /// The plan ends with the sort.
+    Sorted,
+}
+
+/// The order of a query's rows. A plan keeps no order between operators, so whatever depends on it sorts by these keys.
+#[derive(Clone, Default)]
+pub(crate) struct RowOrder {
+    pub keys: Vec<SortExpr>,
+    pub source: OrderSource,
+}
+
+/// A bound query. The plan may have further columns, for the order.
+#[derive(Clone)]
+pub(crate) struct RowSet {
+    pub plan: LogicalPlan,
+    pub columns: Vec<ScopeColumn>,
+    pub order: RowOrder,
+}
+
+impl RowSet {
+    /// The plan with exactly the query's columns.
+    pub fn into_plan(self) -> Result<LogicalPlan> {
+        plans::project(self.plan, self.columns.into_iter().map(|c| Expr::Column(c.column)).collect())
+    }
+
+    pub fn items(&self) -> Vec<(String, Typed)> {
+        self.columns.iter().map(|column| (column.name.clone(), column.value())).collect()
+    }
+}
+
+pub(super) fn unsupported(construct: impl std::fmt::Display) -> Error {
+    Error::unsupported(format!("{construct} is not supported"))
+}
+
+/// Refuses the first of these clauses that is present.
+pub(super) fn refuse(clauses: &[(bool, &str)]) -> Result<()> {
+    clauses.iter().find(|(present, _)| *present).map_or(Ok(()), |(_, name)| Err(unsupported(name)))
+}
+
+impl Binder<'_> {
+    /// Runs `bind` until it learns nothing new. Also returns the parameter types; undetermined ones are text.
+    pub(super) fn infer<T>(&self, bind: impl Fn(&mut QueryBinder<'_>) -> Result<T>) -> Result<(T, Vec<DataType>)> {
+        let mut inference = Inference { parameters: self.types.clone(), ..Inference::default() };
+        loop {
+            let before = (inference.marks_matches, inference.numbers_rows);
+            let bound = bind(&mut QueryBinder::new(self, &mut inference));
+            let guessed = std::mem::take(&mut inference.guessed);
+            let guessed_right = guessed.iter().all(|at| matches!(inference.parameters[*at], None | Some(DataType::Utf8)));
+            if guessed_right && before == (inference.marks_matches, inference.numbers_rows) {
+                return Ok((bound?, inference.parameters.into_iter().map(|known| known.unwrap_or(DataType::Utf8)).collect()));
+            }
+        }
+    }
+}
+
+impl<'b> QueryBinder<'b> {
+    fn new(binder: &'b Binder<'b>, inference: &'b mut Inference) -> Self {
+        QueryBinder { binder, inference, levels: Vec::new(), ctes: Vec::new(), function: None, nesting: 0, steps: None }
+    }
+
+    /// A plan column that is displayed as `name`.
+    pub fn fresh(&mut self, name: &str) -> Column {
+        self.inference.names += 1;
+        Column::new_unqualified(output::unique(name, self.inference.names))
+    }
+
+    /// Gives an error the position of a node, unless it has one or the node is not part of the statement's text.
+    pub fn locate(&self, error: Error, node: &dyn Spanned) -> Error {
+        if error.position().is_some() || self.function.is_some() || self.binder.viewing.is_some() {
+            return error;
+        }
+        match node.span().start {
+            start if start.line > 0 => error.with_position(self.binder.positions().of_location(start)),
+            _ => error,
+        }
+    }
+
+    pub fn query(&mut self, query: &Query) -> Result<RowSet> {
+        let Query { with, body, order_by, limit_clause, fetch, locks, for_clause, settings, format_clause, pipe_operators } = query;
+        refuse(&[
+            (!locks.is_empty(), "FOR UPDATE in a subquery or view"),
+            (for_clause.is_some(), "FOR XML, JSON or BROWSE"),
+            (settings.is_some(), "SETTINGS"),
+            (format_clause.is_some(), "FORMAT"),
+            (!pipe_operators.is_empty(), "the pipe operator"),
+        ])?;
+        if self.inference.names > MAX_NAMES {
+            return Err(crate::parse::too_deep());
+        }
+        let visible = self.ctes.len();
+        self.nesting += 1;
+        self.with(with.as_ref())?;
+        let order_by = select::sort_items(order_by.as_ref())?;
+        let rows = match body.as_ref() {
+            SetExpr::Select(select) => self.select(select, order_by)?,
+            other => {
+                let rows = self.set_expr(other)?;
+                self.order_result(rows, order_by)?
+            }
+        };
+        let rows = self.limit(rows, limit_clause.as_ref(), fetch.as_ref())?;
+        self.nesting -= 1;
+        self.ctes.truncate(visible);
+        Ok(rows)
+    }
+
+    fn set_expr(&mut self, body: &SetExpr) -> Result<RowSet> {
+        match body {
+            SetExpr::Select(select) => self.select(select, &[]),
+            SetExpr::Query(query) => self.query(query),
+            SetExpr::SetOperation { left, op, set_quantifier, right } => {
+                let (left, right) = (self.set_expr(left)?, self.set_expr(right)?);
+                self.set_operation(*op, *set_quantifier, left, right)
+            }
+            SetExpr::Values(values) => self.values(values),
+            SetExpr::Table(_) => Err(unsupported("TABLE in this position").with_hint("Use SELECT * FROM.")),
+            SetExpr::Insert(_) | SetExpr::Update(_) | SetExpr::Delete(_) | SetExpr::Merge(_) => {
+                Err(Error::unsupported("a data-modifying statement must be at the top level of a statement or of its WITH clause"))
+            }
+        }
+    }
+
+    /// Computes named values over a plan and carries its order along.
+    pub fn project(&mut self, plan: LogicalPlan, items: Vec<(String, Typed)>, mut order: RowOrder) -> Result<RowSet> {
+        let (mut computed, mut columns) = (Vec::new(), Vec::new());
+        for (name, value) in items {
+            let untyped = value.is_untyped().then(|| Box::new(value.clone()));
+            let Typed { expr, ty, flavor } = self.typed(value)?;
+            let flavor = if let Flavor::Row(_) = flavor { Flavor::Plain } else { flavor };
+            let column = self.fresh(&name);
+            computed.push((expr, column.clone()));
+            columns.push(ScopeColumn { name, column, ty, flavor, untyped });
+        }
+        for key in &mut order.keys {
+            let at = computed.iter().position(|(expr, _)| *expr == key.expr).unwrap_or(computed.len());
+            if at == computed.len() {
+                computed.push((key.expr.clone(), self.fresh(plans::label(&key.expr))));
+            }
+            key.expr = Expr::Column(computed[at].1.clone());
+        }
+        let exprs = computed.into_iter().map(|(expr, column)| expr.alias(column.name)).collect();
+        Ok(RowSet { plan: plans::project(plan, exprs)?, columns, order })
+    }
+
+    /// The keys of an order that something depends on.
+    pub fn rely_on(&mut self, order: &RowOrder) -> Vec<SortExpr> {
+        self.inference.numbers_rows |= order.source == OrderSource::Function;
+        order.keys.clone()
+    }
+
+    /// The rows as a statement returns them: in order, and with catalog identifiers as names.
+    pub fn result(&mut self, mut rows: RowSet) -> Result<RowSet> {
+        let RowOrder { keys, source } = std::mem::take(&mut rows.order);
+        if source == OrderSource::Clause || (source == OrderSource::Inherited && !self.binder.for_view) {
+            rows.plan = plans::sort(rows.plan, keys);
+        }
+        if rows.columns.iter().all(|column| matches!(column.flavor, Flavor::Plain | Flavor::Char(_))) {
+            return Ok(rows);
+        }
+        let items = rows.items().into_iter().map(|(name, value)| Ok((name, self.displayed(value)?))).collect::<Result<_>>()?;
+        self.project(rows.plan, items, RowOrder::default())
+    }
+}

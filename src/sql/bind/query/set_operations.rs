@@ -1,0 +1,117 @@
+//! UNION, INTERSECT, EXCEPT and VALUES: rows from several places with one type per column.
+
+use super::scope::{FromItem, ScopeColumn, find_column};
+use super::{QueryBinder, RowOrder, RowSet, plans};
+use crate::bind::expr::{Typed, equality_key};
+use arrow::datatypes::{Field, Schema};
+use datafusion::common::{DFSchema, JoinType};
+use datafusion::logical_expr::{Expr, LogicalPlan, Values};
+use eddyline_expr::errors::from_datafusion;
+use eddyline_types::{Error, Result, SqlState};
+use sqlparser::ast::{self, SetOperator, SetQuantifier};
+use std::sync::Arc;
+
+/// The name of each output column with its value on both sides.
+fn paired(op: SetOperator, by_name: bool, left: &[ScopeColumn], right: &[ScopeColumn]) -> Result<Vec<(String, Vec<Typed>)>> {
+    if by_name {
+        let value = |side: &[ScopeColumn], name: &str| {
+            Ok::<_, Error>(find_column(side, name)?.map_or(Typed::untyped(None), ScopeColumn::as_written))
+        };
+        let all = left.iter().chain(right.iter().filter(|r| left.iter().all(|l| l.name != r.name)));
+        return all.map(|column| Ok((column.name.clone(), vec![value(left, &column.name)?, value(right, &column.name)?]))).collect();
+    }
+    if left.len() != right.len() {
+        return Err(Error::user(SqlState::SYNTAX_ERROR, format!("each {op} query must have the same number of columns")));
+    }
+    Ok(left.iter().zip(right).map(|(left, right)| (left.name.clone(), vec![left.as_written(), right.as_written()])).collect())
+}
+
+impl QueryBinder<'_> {
+    pub(super) fn set_operation(&mut self, op: SetOperator, quantifier: SetQuantifier, left: RowSet, right: RowSet) -> Result<RowSet> {
+        let (is_all, by_name) = match quantifier {
+            SetQuantifier::None | SetQuantifier::Distinct => (false, false),
+            SetQuantifier::All => (true, false),
+            SetQuantifier::ByName | SetQuantifier::DistinctByName => (false, true),
+            SetQuantifier::AllByName => (true, true),
+        };
+        let (mut columns, mut firsts, mut seconds) = (Vec::new(), Vec::new(), Vec::new());
+        for (name, values) in paired(op, by_name, &left.columns, &right.columns)? {
+            // Two NULLs stay untyped for the next operation of a chain.
+            let untyped = values.iter().all(|value| value.is_untyped() && value.is_null()).then(|| Box::new(Typed::untyped(None)));
+            let mut values = self.unify(&op.to_string(), values)?;
+            let (second, Typed { expr, ty, flavor }) = (values.remove(1), values.remove(0));
+            let column = expr.try_as_col().cloned().unwrap_or_else(|| self.fresh(&name));
+            firsts.push(if expr.try_as_col().is_some() { expr } else { expr.alias(&column.name) });
+            seconds.push(second.expr.alias(if op == SetOperator::Union { column.name.clone() } else { self.fresh(&name).name }));
+            columns.push(ScopeColumn { name, column, ty, flavor, untyped });
+        }
+        let (left, right) = (plans::project(left.plan, firsts)?, plans::project(right.plan, seconds)?);
+        let plan = match op {
+            SetOperator::Union if is_all => plans::union(vec![left, right])?,
+            SetOperator::Union => self.distinct(plans::union(vec![left, right])?)?,
+            SetOperator::Intersect => self.match_rows(left, right, JoinType::LeftSemi, is_all)?,
+            SetOperator::Except | SetOperator::Minus => self.match_rows(left, right, JoinType::LeftAnti, is_all)?,
+        };
+        Ok(RowSet { plan, columns, order: RowOrder::default() })
+    }
+
+    /// With ALL, duplicates are numbered so that the nth on one side matches the nth on the other.
+    fn match_rows(&mut self, mut left: LogicalPlan, mut right: LogicalPlan, kind: JoinType, is_all: bool) -> Result<LogicalPlan> {
+        let keys = |plan: &LogicalPlan| -> Vec<Expr> { ScopeColumn::all(plan.schema()).iter().map(|c| equality_key(c.value())).collect() };
+        let kept = plans::columns(&left);
+        if is_all {
+            for side in [&mut left, &mut right] {
+                *side = plans::ranked(side.clone(), "row_number", keys(side), Vec::new(), &self.fresh("duplicate"))?;
+            }
+        } else {
+            left = self.distinct(left)?;
+        }
+        let on = keys(&left).into_iter().zip(keys(&right)).collect();
+        plans::project(plans::join(left, right, kind, on, None)?, kept)
+    }
+
+    pub(super) fn values(&mut self, values: &ast::Values) -> Result<RowSet> {
+        self.enter(&FromItem::one_row(), "VALUES");
+        let columns = self.cells(values, &|binder, _, cell| binder.expr(cell))?;
+        self.leave();
+        let columns = columns.into_iter().map(|cells| self.unify("VALUES", cells)).collect::<Result<_>>()?;
+        self.values_of(columns)
+    }
+
+    /// Binds the cells of VALUES, and returns them by column.
+    pub fn cells(&mut self, values: &ast::Values, bind: &dyn Fn(&mut Self, usize, &ast::Expr) -> Result<Typed>) -> Result<Vec<Vec<Typed>>> {
+        let ast::Values { explicit_row: _, value_keyword: _, rows } = values;
+        let mut columns = vec![Vec::new(); rows.first().map_or(0, |row| row.len())];
+        for row in rows {
+            if row.len() != columns.len() {
+                return Err(Error::user(SqlState::SYNTAX_ERROR, "VALUES lists must all be the same length"));
+            }
+            for (at, cell) in row.iter().enumerate() {
+                columns[at].push(bind(self, at, cell).map_err(|e| self.locate(e, cell))?);
+            }
+        }
+        Ok(columns)
+    }
+
+    /// Rows from columns of cells that agree in type.
+    pub fn values_of(&mut self, cells: Vec<Vec<Typed>>) -> Result<RowSet> {
+        let mut rows: Vec<Vec<Expr>> = vec![Vec::new(); cells.first().map_or(1, Vec::len)];
+        let mut columns = Vec::new();
+        for (at, cells) in cells.into_iter().enumerate() {
+            let name = format!("column{}", at + 1);
+            columns.push(ScopeColumn { flavor: cells[0].flavor.clone(), ..ScopeColumn::new(&name, self.fresh(&name), &cells[0].ty) });
+            rows.iter_mut().zip(cells).for_each(|(row, cell)| row.push(cell.expr));
+        }
+        let plan = if rows.len() == 1 || rows.iter().flatten().any(plans::has_subquery) {
+            let named = |row: Vec<Expr>| row.into_iter().zip(&columns).map(|(cell, column)| cell.alias(&column.column.name)).collect();
+            plans::union(rows.into_iter().map(|row| plans::project(plans::one_row(), named(row))).collect::<Result<_>>()?)?
+        } else {
+            let fields: Vec<Field> = columns.iter().map(|column| Field::new(&column.column.name, column.ty.clone(), true)).collect();
+            LogicalPlan::Values(Values {
+                schema: Arc::new(DFSchema::try_from(Schema::new(fields)).map_err(from_datafusion)?),
+                values: rows,
+            })
+        };
+        Ok(RowSet { plan, columns, order: RowOrder::default() })
+    }
+}

@@ -1,0 +1,119 @@
+//! A query as a statement: its final plan, result columns and row locks.
+
+use super::{lookup, origin};
+use crate::bind::Binder;
+use crate::parse::{Tree, parse};
+use crate::statement::{Locking, SelectQuery};
+use crate::unnest::unnest;
+use arrow::datatypes::{DataType, Field, Schema};
+use datafusion::logical_expr::LogicalPlan;
+use eddyline_expr::bound::BoundQuery;
+use eddyline_expr::errors::from_datafusion;
+use eddyline_types::{Error, Result};
+use sqlparser::ast::{self, Query, SetExpr, Statement};
+use std::sync::Arc;
+
+/// A query with settled types.
+pub(crate) struct Planned {
+    /// Decorrelated, not yet optimized.
+    pub plan: LogicalPlan,
+    /// Output names as Postgres gives them; may repeat.
+    pub names: Vec<String>,
+    /// Types of the parameters.
+    pub parameters: Vec<DataType>,
+}
+
+impl Planned {
+    /// Names and types of the output.
+    pub fn output(&self) -> Arc<Schema> {
+        let fields = self.plan.schema().fields().iter().zip(&self.names);
+        Arc::new(Schema::new(fields.map(|(f, name)| Field::new(name, f.data_type().clone(), f.is_nullable())).collect::<Vec<_>>()))
+    }
+
+    pub fn bound(self) -> BoundQuery {
+        BoundQuery { output: self.output(), plan: self.plan }
+    }
+}
+
+impl Binder<'_> {
+    pub(crate) fn plan_query(&self, query: &Query) -> Result<Planned> {
+        let (rows, parameters) = self.infer(|binder| binder.query(query).and_then(|rows| binder.result(rows)))?;
+        self.planned(rows, parameters)
+    }
+
+    pub(crate) fn planned(&self, rows: super::RowSet, parameters: Vec<DataType>) -> Result<Planned> {
+        let names = rows.columns.iter().map(|column| column.name.clone()).collect();
+        Ok(Planned { plan: self.decorrelated(rows.into_plan()?)?, names, parameters })
+    }
+
+    /// Turns subqueries into joins. The batch engine runs uncorrelated scalar subqueries itself.
+    pub(crate) fn decorrelated(&self, plan: LogicalPlan) -> Result<LogicalPlan> {
+        unnest(plan, !self.for_view).map_err(from_datafusion)
+    }
+}
+
+/// Parses a query from the catalog, or one that a statement is translated to.
+pub(crate) fn parse_query(sql: &str) -> Result<Box<Query>> {
+    if let Some(Tree::Sql(statement)) = parse(sql)?.pop().map(|parsed| parsed.tree)
+        && let Statement::Query(query) = *statement
+    {
+        return Ok(query);
+    }
+    Err(Error::internal("a query was expected"))
+}
+
+/// A query of ours.
+pub(crate) fn bind_text(binder: &Binder<'_>, sql: &str) -> Result<SelectQuery> {
+    bind_select(binder, parse_query(sql)?.as_ref())
+}
+
+/// A query of the user's, with its short cut if it has one.
+pub(crate) fn bind_select(binder: &Binder<'_>, query: &Query) -> Result<SelectQuery> {
+    let unlocked = (!query.locks.is_empty()).then(|| Query { locks: Vec::new(), ..query.clone() });
+    let planned = binder.plan_query(unlocked.as_ref().unwrap_or(query))?;
+    let parameters = planned.parameters.clone();
+    let locking = if query.locks.is_empty() { None } else { Some(locking(binder, query, &parameters)?) };
+    let lookup = lookup::recognise(&planned.plan, binder.context.catalog);
+    let reads = binder.reads.borrow().iter().copied().collect();
+    let mut query = planned.bound();
+    query.output = origin::told(&query.output, &query.plan, binder.context.catalog);
+    Ok(SelectQuery { query, parameters, lookup, reads, tag: "SELECT", locking })
+}
+
+/// The rows that FOR UPDATE locks: those of one table.
+fn locking(binder: &Binder<'_>, query: &Query, parameters: &[DataType]) -> Result<Locking> {
+    let refused = || {
+        Error::unsupported("SELECT ... FOR UPDATE over anything but rows of one table is not supported")
+            .with_hint("Lock the rows with a SELECT of their own.")
+    };
+    let mut nowait = false;
+    for lock in &query.locks {
+        match lock.nonblock {
+            Some(ast::NonBlock::SkipLocked) => return Err(Error::unsupported("SKIP LOCKED is not supported").with_hint("Use NOWAIT.")),
+            Some(ast::NonBlock::Nowait) => nowait = true,
+            None => {}
+        }
+    }
+    let mut rows = Query { locks: Vec::new(), ..query.clone() };
+    let SetExpr::Select(select) = rows.body.as_mut() else { return Err(refused()) };
+    let is_grouped = !matches!(&select.group_by, ast::GroupByExpr::Expressions(e, _) if e.is_empty());
+    if is_grouped || select.having.is_some() || select.distinct.is_some() || select.from.len() != 1 {
+        return Err(refused());
+    }
+    let table = &select.from[0];
+    let ast::TableFactor::Table { name, args: None, .. } = &table.relation else { return Err(refused()) };
+    if !table.joins.is_empty() {
+        return Err(refused());
+    }
+    let relation = binder.target(name, "lock rows in")?;
+    // The select list stays in front, for ORDER BY to refer to.
+    select.projection.push(ast::SelectItem::Wildcard(ast::WildcardAdditionalOptions::default()));
+    let types: Vec<Option<DataType>> = parameters.iter().cloned().map(Some).collect();
+    let inner = Binder::new(binder.parsed, &binder.context, &types, false);
+    inner.bare.set(Some(relation.id));
+    let mut planned = inner.plan_query(&rows)?;
+    let listed = planned.names.drain(..planned.names.len() - relation.columns.len()).len();
+    let stored = super::plans::columns(&planned.plan).split_off(listed);
+    planned.plan = super::plans::project(planned.plan, stored)?;
+    Ok(Locking { relation: relation.id, rows: planned.bound(), nowait })
+}

@@ -1,0 +1,183 @@
+//! Functions in FROM.
+
+use super::from::scan;
+use super::scope::{FromItem, ScopeColumn};
+use super::{OrderSource, QueryBinder, RowOrder, RowSet, plans, refuse, unsupported};
+use crate::bind::expr::{Typed, call_syntax, constant, plain_arguments};
+use crate::bind::names::folded;
+use crate::bind::{output, types};
+use crate::parse::marks;
+use arrow::datatypes::DataType;
+use datafusion::catalog::{TableFunction, TableFunctionArgs};
+use datafusion::datasource::provider_as_source;
+use datafusion::logical_expr::{Expr, lit};
+use eddyline_expr::errors::from_datafusion;
+use eddyline_expr::functions::resolve::unknown;
+use eddyline_expr::functions::types::Type;
+use eddyline_expr::registry;
+use eddyline_types::sql_types::JSONB;
+use eddyline_types::{Error, Result, SqlState};
+use sqlparser::ast::{self, FunctionArg, ObjectName, TableAlias};
+
+impl QueryBinder<'_> {
+    pub(super) fn table_function(
+        &mut self,
+        written: &ObjectName,
+        args: &[FunctionArg],
+        numbered: bool,
+        alias: Option<&TableAlias>,
+    ) -> Result<FromItem> {
+        let (name, call) = (self.binder.qualified(written)?.name, call_syntax(written.clone(), args.to_vec()));
+        let user_function = self.binder.called(written, args.len())?;
+        if user_function.is_none() && matches!(name.as_str(), "tumble" | "hop" | "session") {
+            refuse(&[(numbered, "WITH ORDINALITY on a time window")])?;
+            return self.time_windows(&name, &plain_arguments(&call)?)?.aliased(alias);
+        }
+        self.enter(&FromItem::one_row(), "functions in FROM");
+        let direct = match user_function {
+            _ if numbered => None,
+            Some(function) => self.function_table(&function, args)?,
+            None => self.provided_table(&name, &call)?,
+        };
+        let mut alias = alias.cloned();
+        let mut rows = match direct {
+            Some(rows) => rows,
+            None => {
+                let mut items = self.function_columns(&name, call, alias.as_mut())?;
+                if numbered {
+                    items.push(("ordinality".into(), self.ordinality()?));
+                }
+                let mut order = RowOrder::default();
+                let plan = self.apply_set_functions(plans::one_row(), &mut order)?;
+                self.project(plan, items, order)?
+            }
+        };
+        self.leave();
+        // A scalar result is named after the alias, unless the function names it.
+        let is_single = rows.columns.len() == 1 + usize::from(numbered);
+        let is_json_value = name.contains("_array_elements");
+        let is_scalar = is_single && (rows.columns[0].name == name || name == marks::ROWS_FROM);
+        if is_scalar && (is_json_value || alias.is_some()) {
+            rows.columns[0].name = alias.as_ref().filter(|_| !is_json_value).map_or("value".into(), |alias| folded(&alias.name));
+        }
+        let mut item = FromItem::named(rows, if name == marks::ROWS_FROM { "" } else { &name });
+        item.scope.tables[0].is_scalar = is_scalar;
+        item.aliased(alias.as_ref())
+    }
+
+    /// The columns of a call. A column definition list is taken out of the alias.
+    fn function_columns(&mut self, name: &str, call: ast::Function, alias: Option<&mut TableAlias>) -> Result<Vec<(String, Typed)>> {
+        let values = match name {
+            "jsonb_to_record" | "json_to_record" | "jsonb_to_recordset" | "json_to_recordset" => {
+                return self.json_record(
+                    name,
+                    &plain_arguments(&call)?,
+                    alias.map(|alias| std::mem::take(&mut alias.columns)).unwrap_or_default(),
+                );
+            }
+            marks::ROWS_FROM => plain_arguments(&call)?,
+            _ => vec![ast::Expr::Function(call)],
+        };
+        let mut items = Vec::new();
+        for written in &values {
+            match self.expr(written)? {
+                row if matches!(row.ty, DataType::Struct(_)) => items.extend(self.fields(row)?),
+                value => items.push((output::column_name(written), value)),
+            }
+        }
+        Ok(items)
+    }
+
+    fn json_record(&mut self, name: &str, args: &[ast::Expr], columns: Vec<ast::TableAliasColumnDef>) -> Result<Vec<(String, Typed)>> {
+        let [json] = args else { return Err(unknown(name, &vec![DataType::Null; args.len()])) };
+        let json = self.expr(json).and_then(|json| self.convert(json, &JSONB))?;
+        let object = if name.ends_with("set") { self.call("jsonb_array_elements", vec![json])? } else { json };
+        let missing = || Error::user(SqlState::SYNTAX_ERROR, "a column definition list is required for functions returning \"record\"");
+        let mut items = Vec::new();
+        for ast::TableAliasColumnDef { name, data_type } in columns {
+            let (name, to) = (folded(&name), data_type.ok_or_else(missing)?);
+            let key = vec![object.clone(), Typed::literal(name.as_str())];
+            let value = match types::arrow_type(&to)? {
+                ty if ty == JSONB || ty.is_nested() => {
+                    let json = self.call("->", key).and_then(|json| self.call("nullif", vec![json, Typed::untyped(Some("null"))]))?;
+                    if ty == JSONB { json } else { self.call("eddy_jsonb_array_elements_text", vec![json])? }
+                }
+                _ => self.call("->>", key)?,
+            };
+            items.push((name, self.cast(value, &to)?));
+        }
+        if items.is_empty() { Err(missing()) } else { Ok(items) }
+    }
+
+    /// A function that the batch engine scans as a table. A constant integer series then streams instead of building an array.
+    fn provided_table(&mut self, name: &str, call: &ast::Function) -> Result<Option<RowSet>> {
+        let function =
+            self.binder.context.system.table_function(name).or_else(|| registry::session_state().table_functions().get(name).cloned());
+        let Some(function) = function.filter(|_| !self.binder.for_view) else { return Ok(None) };
+        let written = plain_arguments(call)?;
+        // Subqueries would be bound twice.
+        if crate::parse::has_query(&written) {
+            return Ok(None);
+        }
+        let (mut args, mut types) = (Vec::new(), Vec::new());
+        for arg in &written {
+            let value = self.expr(arg)?;
+            types.push(value.ty.clone());
+            let value = if value.ty.is_integer() { self.convert(value, &DataType::Int64)? } else { value };
+            let Some(value) = constant(&value.expr)? else { return Ok(None) };
+            args.push(lit(value));
+        }
+        if name != "generate_series" {
+            return self.scan_function(&function, &args).map(Some);
+        }
+        if !types.iter().all(DataType::is_integer) || args.get(2) == Some(&lit(0i64)) || !(1..=3).contains(&args.len()) {
+            return Ok(None);
+        }
+        let rows = self.scan_function(&function, &args)?;
+        let value =
+            self.convert(rows.columns[0].value(), if types.contains(&DataType::Int64) { &DataType::Int64 } else { &DataType::Int32 })?;
+        let key = self.inference.numbers_rows.then(|| value.expr.clone().sort(args.get(2).is_none_or(|step| *step > lit(0i64)), false));
+        let order = RowOrder { keys: key.into_iter().collect(), source: OrderSource::Function };
+        self.project(rows.plan, vec![(name.to_owned(), value)], order).map(Some)
+    }
+
+    fn scan_function(&mut self, function: &TableFunction, args: &[Expr]) -> Result<RowSet> {
+        let provider = function.create_table_provider_with_args(TableFunctionArgs::new(args, registry::session_state()));
+        scan(&self.fresh(function.name()).name, provider_as_source(provider.map_err(from_datafusion)?))
+    }
+
+    /// `TUMBLE(table, column, size)` and `HOP(table, column, slide, size)`: each row with the windows that contain it.
+    fn time_windows(&mut self, function: &str, args: &[ast::Expr]) -> Result<FromItem> {
+        let usage = || {
+            unknown(function, &vec![DataType::Null; args.len()])
+                .with_hint("Use TUMBLE(table, column, size) or HOP(table, column, slide, size).")
+        };
+        let table = match (function, args) {
+            ("session", _) => return Err(unsupported("a SESSION() window").with_hint("Use TUMBLE or HOP.")),
+            ("tumble", [table, _, _]) | ("hop", [table, _, _, _]) => match table {
+                ast::Expr::Identifier(name) => vec![name.clone()],
+                ast::Expr::CompoundIdentifier(parts) => parts.clone(),
+                _ => return Err(usage()),
+            },
+            _ => return Err(usage()),
+        };
+        let input = self.table(&table.into())?;
+        self.enter(&input, "functions in FROM");
+        let mut values = vec![self.expr(&args[1])?];
+        for span in &args[2..] {
+            values.push(self.expr(span).and_then(|span| self.convert(span, &Type::Interval.arrow()))?);
+        }
+        let size = values[values.len() - 1].clone();
+        let mut start = self.call(&format!("eddy_{function}"), values)?;
+        if function == "hop" {
+            start = self.elements("window_start", start)?;
+        }
+        // Windows are aligned in UTC whatever the session's zone.
+        let end = Typed::new(eddyline_expr::operators::Arithmetic::Add.call(start.expr.clone(), size.expr), start.ty.clone());
+        let columns = input.scope.columns.iter().map(|column: &ScopeColumn| (column.name.clone(), column.value()));
+        let items = columns.chain([("window_start".into(), start), ("window_end".into(), end)]).collect();
+        let plan = self.apply_set_functions(input.plan, &mut RowOrder::default())?;
+        self.leave();
+        Ok(FromItem::named(self.project(plan, items, RowOrder::default())?, &input.scope.tables[0].name))
+    }
+}

@@ -1,0 +1,42 @@
+//! EXPLAIN ANALYZE: of a query, what its operators did; of a running job, what they have done since it was built.
+
+use crate::bind::{Binder, bind, query};
+use crate::parse::Tree;
+use crate::statement::{BindContext, Bound, Parsed};
+use eddyline_protocol::RelationKind;
+use eddyline_types::{Error, Result, SqlState};
+use sqlparser::ast::{ObjectName, Spanned, Statement};
+
+/// A query that is run for its figures.
+pub(crate) fn bind_analyze(inner: &Parsed, context: &BindContext<'_>) -> Result<Bound> {
+    match bind(inner, context, &[])? {
+        Bound::Query(select) => {
+            let lookup = select.lookup.as_ref().map(|l| crate::stream::explain::lookup(l, context.catalog));
+            Ok(Bound::Analyze { query: select, lookup })
+        }
+        _ => Err(Error::unsupported("EXPLAIN ANALYZE of this statement is not supported")
+            .with_hint("It runs a SELECT; EXPLAIN ANALYZE MATERIALIZED VIEW or SINK shows what a job does.")),
+    }
+}
+
+/// Each shard of a job with its operators below it.
+pub(crate) fn bind_analyze_job(binder: &Binder<'_>, name: &ObjectName) -> Result<Bound> {
+    let relation = binder.relation(name)?;
+    if !matches!(relation.kind, RelationKind::MaterializedView | RelationKind::Sink) {
+        return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" is no materialized view or sink", relation.name))
+            .with_position(binder.positions().of_location(name.span().start)));
+    }
+    let job = relation.id;
+    let text = format!(
+        "SELECT fragment, shard, operator, rows_in, rows_out, busy_us, blocked_us, state_rows, state_bytes FROM (\
+         SELECT fragment, shard, 0 AS place, operators AS operator, rows_in, rows_out, busy_us, blocked_us, \
+         CAST(NULL AS BIGINT) AS state_rows, state_bytes FROM eddy_catalog.shards WHERE job = {job} \
+         UNION ALL SELECT fragment, shard, place, '  ' || operator, rows_in, rows_out, busy_us, CAST(NULL AS BIGINT), \
+         state_rows, state_bytes FROM eddy_catalog.operators WHERE job = {job}) AS parts ORDER BY fragment, shard, place"
+    );
+    let Some(Tree::Sql(statement)) = crate::parse::parse(&text)?.pop().map(|p| p.tree) else {
+        return Err(Error::internal("a query was expected"));
+    };
+    let Statement::Query(figures) = *statement else { return Err(Error::internal("a query was expected")) };
+    Ok(Bound::Query(Box::new(query::bind_select(binder, &figures)?)))
+}

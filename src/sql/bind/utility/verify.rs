@@ -1,0 +1,34 @@
+//! VERIFY MATERIALIZED VIEW: the rows in which a view differs from what its query gives now, computed by the batch engine from the same snapshot.
+
+use crate::bind::{Binder, query};
+use crate::statement::Bound;
+use eddyline_protocol::RelationKind;
+use eddyline_types::{Error, Result, SqlState};
+use sqlparser::ast::{Ident, ObjectName, Spanned, Statement};
+
+/// Behind a view's name: its query.
+pub(crate) const DEFINITION: &str = "\u{1}definition";
+
+/// `difference` is `missing` for rows that the view lacks, `extra` for those that it should not have; then come the view's columns.
+pub(crate) fn bind_verify(binder: &Binder<'_>, name: &ObjectName) -> Result<Bound> {
+    let view = binder.relation(name)?;
+    if view.kind != RelationKind::MaterializedView {
+        return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" is not a materialized view", view.name))
+            .with_position(binder.positions().of_location(name.span().start)));
+    }
+    let quoted = |name: &str| Ident::with_quote('"', name.replace('"', "\"\"")).to_string();
+    let columns: Vec<String> = view.columns.iter().filter(|c| !c.hidden).map(|c| quoted(&c.name)).collect();
+    let rows = |suffix: &str| {
+        let name = quoted(&format!("{}{suffix}", view.name));
+        format!("SELECT {} FROM {}.{name}", columns.join(", "), quoted(&view.schema_name))
+    };
+    let (stored, computed) = (rows(""), rows(DEFINITION));
+    let text = format!(
+        "SELECT 'missing' AS difference, m.* FROM ({computed} EXCEPT ALL {stored}) m \
+         UNION ALL SELECT 'extra', e.* FROM ({stored} EXCEPT ALL {computed}) e"
+    );
+    let parsed = crate::parse::parse(&text)?.pop().map(|p| p.tree);
+    let Some(crate::parse::Tree::Sql(statement)) = parsed else { return Err(Error::internal("a query was expected")) };
+    let Statement::Query(differences) = *statement else { return Err(Error::internal("a query was expected")) };
+    Ok(Bound::Query(Box::new(query::bind_select(binder, &differences)?)))
+}

@@ -1,0 +1,159 @@
+//! PostgreSQL syntax that sqlparser lacks, rewritten in the tokens. What has no equivalent is carried by a name that starts with a control character.
+
+use super::{Positions, word};
+use eddyline_types::{Error, Result};
+use sqlparser::ast::{AccessExpr, AssignmentTarget, BinaryOperator, Expr, MergeAction};
+use sqlparser::tokenizer::{Token, TokenWithSpan};
+
+/// The first item of `GROUP BY DISTINCT`.
+pub(crate) const DISTINCT: &str = "\u{3}distinct";
+/// The function that `ROWS FROM` is.
+pub(crate) const ROWS_FROM: &str = "\u{3}rows from";
+/// In a window's name, before what its frame excludes.
+pub(crate) const EXCLUDE: &str = "\u{3}exclude ";
+/// `SET a[1] = x` is `SET a = PART[1] = x`.
+pub(super) const PART: &str = "\u{3}part";
+/// The column that DO NOTHING sets in MERGE.
+const NOTHING: &str = "\u{3}nothing";
+
+/// The subscripts and the value of an assignment.
+pub(crate) fn assigned_part(value: &Expr) -> (&[AccessExpr], &Expr) {
+    if let Expr::BinaryOp { left, op: BinaryOperator::Assignment, right } = value
+        && let Expr::CompoundFieldAccess { root: _, access_chain } = left.as_ref()
+    {
+        return (access_chain, right);
+    }
+    (&[], value)
+}
+
+pub(crate) fn does_nothing(action: &MergeAction) -> bool {
+    let column = match action {
+        MergeAction::Insert(insert) => insert.columns.first(),
+        MergeAction::Update(update) => {
+            update.assignments.first().and_then(|a| if let AssignmentTarget::ColumnName(c) = &a.target { Some(c) } else { None })
+        }
+        MergeAction::Delete { .. } => None,
+    };
+    column.and_then(|name| name.0.first()?.as_ident()).is_some_and(|name| name.value == NOTHING)
+}
+
+fn mark(name: &str) -> Token {
+    Token::make_word(name, Some('"'))
+}
+
+/// A keyword in lower case, or one of the signs that rules look at.
+fn spelling(token: &TokenWithSpan) -> String {
+    match &token.token {
+        sign @ (Token::LParen
+        | Token::RParen
+        | Token::LBracket
+        | Token::Comma
+        | Token::SemiColon
+        | Token::Lt
+        | Token::Gt
+        | Token::Assignment) => sign.to_string(),
+        _ => word(token),
+    }
+}
+
+/// What is known inside one pair of brackets.
+#[derive(Default)]
+struct Bracket {
+    /// The position of its first token in the output.
+    start: usize,
+    in_set_list: bool,
+    /// Behind the SIMILAR of `substring`.
+    in_similar: bool,
+    /// The last clause of MERGE is WHEN NOT MATCHED.
+    unmatched: bool,
+}
+
+/// How many tokens to replace, and by what.
+fn rule(before: &str, ahead: &[&str], next_is_name: bool, bracket: &mut Bracket) -> Option<(usize, Vec<Token>)> {
+    let key = Token::make_keyword;
+    Some(match (before, ahead) {
+        (";" | "(" | "union" | "all" | "except" | "intersect" | ")" | "as", ["table", rest @ ..]) if next_is_name && rest[0] != "from" => {
+            (1, vec![key("SELECT"), Token::Mul, key("FROM")])
+        }
+        ("from" | "join" | "update", ["only", ..]) if next_is_name => (1, Vec::new()),
+        ("from" | "join" | "lateral", ["rows", "from", "(", ..]) => (2, vec![mark(ROWS_FROM)]),
+        ("group", ["by", "distinct", ..]) => (2, vec![key("BY"), mark(DISTINCT), Token::Comma]),
+        (_, ["using", sign @ ("<" | ">"), ..]) => (2, vec![key(if *sign == "<" { "ASC" } else { "DESC" })]),
+        // These take the stronger lock.
+        ("for", ["no", "key", "update", ..]) => (2, Vec::new()),
+        ("for", ["key", "share", ..]) => (1, Vec::new()),
+        (_, [":=", ..]) => (1, vec![Token::RArrow]),
+        (_, ["trim", "(", "from", ..]) => (3, vec![key("btrim"), Token::LParen]),
+        (_, ["trim", "(", "both", "from", ..]) => (4, vec![key("btrim"), Token::LParen]),
+        (_, ["trim", "(", "leading", "from", ..]) => (4, vec![key("ltrim"), Token::LParen]),
+        (_, ["trim", "(", "trailing", "from", ..]) => (4, vec![key("rtrim"), Token::LParen]),
+        (_, ["similar", "", "escape", ..]) => {
+            bracket.in_similar = true;
+            (1, vec![key("FROM")])
+        }
+        (_, ["escape", ..]) if bracket.in_similar => (1, vec![key("FOR")]),
+        ("then", ["do", "nothing", ..]) if bracket.unmatched => {
+            (2, vec![key("INSERT"), Token::LParen, mark(NOTHING), Token::RParen, key("VALUES"), Token::LParen, key("NULL"), Token::RParen])
+        }
+        ("then", ["do", "nothing", ..]) => (2, vec![key("UPDATE"), key("SET"), mark(NOTHING), Token::Eq, key("NULL")]),
+        _ => return None,
+    })
+}
+
+/// Moves a frame's exclusion into the name at the start of its window.
+fn exclude(window: &mut Vec<TokenWithSpan>, start: usize, what: &str) {
+    let Some(first) = window.get(start).cloned() else { return };
+    match (&first.token, word(&first).as_str()) {
+        (Token::Word(base), keyword) if !matches!(keyword, "partition" | "order" | "rows" | "range" | "groups") => {
+            window[start].token = mark(&format!("{}{EXCLUDE}{what}", super::fold(&base.value, base.quote_style.is_some())));
+        }
+        _ => window.insert(start, TokenWithSpan::new(mark(&format!("{EXCLUDE}{what}")), first.span)),
+    }
+}
+
+pub(super) fn rewritten(tokens: Vec<TokenWithSpan>, positions: &Positions) -> Result<Vec<TokenWithSpan>> {
+    let spellings: Vec<String> = tokens.iter().map(spelling).collect();
+    let words: Vec<&str> = spellings.iter().map(String::as_str).collect();
+    let mut out = Vec::with_capacity(tokens.len());
+    let (mut bracket, mut outer, mut rest) = (Bracket::default(), Vec::new(), tokens.into_iter());
+    while let Some(token) = rest.next() {
+        let at = words.len() - rest.len() - 1;
+        let (before, ahead, span) = (at.checked_sub(1).map_or(";", |at| words[at]), &words[at..], token.span);
+        let mut replacement =
+            rule(before, ahead, matches!(rest.as_slice(), [TokenWithSpan { token: Token::Word(_), .. }, ..]), &mut bracket);
+        match (before, ahead) {
+            ("preceding" | "following" | "row", ["exclude", what @ ("group" | "ties"), ")", ..])
+            | ("preceding" | "following" | "row", ["exclude", "current" | "no", what @ ("row" | "others"), ")", ..]) => {
+                exclude(&mut out, bracket.start, what);
+                replacement = Some((if ahead[2] == ")" { 2 } else { 3 }, Vec::new()));
+            }
+            (")", ["search", "depth" | "breadth", "first", ..] | ["cycle", _, "set", ..]) => {
+                let error = Error::unsupported(format!("{} in a recursive query is not supported", ahead[0].to_uppercase()));
+                return Err(error.with_position(positions.of_location(span.start)));
+            }
+            ("set" | ",", [_, "[", ..]) if bracket.in_set_list => replacement = Some((1, vec![token.token.clone(), Token::Eq, mark(PART)])),
+            (_, ["set", ..]) => bracket.in_set_list = true,
+            (_, ["from" | "where" | "returning" | ";", ..]) if before != "distinct" => bracket.in_set_list = false,
+            ("when" | "not", ["matched", ..]) => bracket.unmatched = before == "not",
+            _ => {}
+        }
+        let first = out.len();
+        match replacement {
+            Some((count, new)) => {
+                let span = rest.by_ref().take(count - 1).last().map_or(span, |last| span.union(&last.span));
+                out.extend(new.into_iter().map(|token| TokenWithSpan::new(token, span)));
+            }
+            None => out.push(token),
+        }
+        for at in first..out.len() {
+            match out[at].token {
+                Token::LParen | Token::LBracket => {
+                    outer.push(std::mem::replace(&mut bracket, Bracket { start: at + 1, ..Bracket::default() }))
+                }
+                Token::RParen | Token::RBracket => bracket = outer.pop().unwrap_or_default(),
+                _ => {}
+            }
+        }
+    }
+    Ok(out)
+}

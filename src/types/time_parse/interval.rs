@@ -1,0 +1,172 @@
+//! Text to intervals.
+
+use crate::value_parse::invalid;
+use crate::{Error, Result, SqlState};
+use arrow::datatypes::{DataType, IntervalMonthDayNano};
+
+/// Postgres' own style (`1 year -2 mons +3 days -04:05:06.5`), verbose (`@ 1 day ago`), and ISO 8601 with designators (`P1Y2M3DT4H5M6S`).
+pub(crate) fn parse_interval(data_type: &DataType, text: &str) -> Result<IntervalMonthDayNano> {
+    let wrong = || invalid(data_type, text);
+    let mut sum = IntervalSum::default();
+    let body = text.trim().trim_start_matches('@').trim_start();
+    if body.is_empty() {
+        return Err(wrong());
+    }
+    if let Some(iso) = body.strip_prefix('P') {
+        iso_interval(iso, &mut sum).ok_or_else(wrong)?;
+    } else {
+        let mut tokens = tokens(body).into_iter().peekable();
+        while let Some(token) = tokens.next() {
+            if token.contains(':') {
+                sum.clock(token).ok_or_else(wrong)?;
+            } else if token.eq_ignore_ascii_case("ago") && tokens.peek().is_none() {
+                sum.negate();
+            } else if let Some(months) = years_and_months(token) {
+                sum.add(months, "months").ok_or_else(wrong)?;
+            } else {
+                let amount: f64 = token.parse().ok().filter(|a: &f64| a.is_finite()).ok_or_else(wrong)?;
+                // A number before a time of day counts days.
+                let unit = if tokens.peek().is_some_and(|next| next.contains(':')) { "days" } else { tokens.next().unwrap_or("seconds") };
+                sum.add(amount, unit).ok_or_else(wrong)?;
+            }
+        }
+    }
+    sum.finish().ok_or_else(|| Error::user(SqlState::DATETIME_OVERFLOW, format!("interval field value out of range: \"{text}\"")))
+}
+
+/// Years and months of the SQL standard's `1-2`.
+fn years_and_months(token: &str) -> Option<f64> {
+    let (negative, unsigned) = token.strip_prefix('-').map_or((false, token), |rest| (true, rest));
+    let (years, months) = unsigned.split_once('-')?;
+    let (years, months) = (years.parse::<u32>().ok()?, months.parse::<u32>().ok().filter(|m| *m < 12)?);
+    let total = f64::from(years) * 12.0 + f64::from(months);
+    Some(if negative { -total } else { total })
+}
+
+/// Words, numbers and clocks; `3days` is two tokens.
+fn tokens(text: &str) -> Vec<&str> {
+    let mut found = Vec::new();
+    for mut word in text.split(|c: char| c.is_whitespace() || c == ',') {
+        while let Some(first) = word.chars().next() {
+            let end = word.find(|c: char| c.is_ascii_alphabetic() != first.is_ascii_alphabetic()).unwrap_or(word.len());
+            found.push(&word[..end]);
+            word = &word[end..];
+        }
+    }
+    found
+}
+
+fn iso_interval(text: &str, sum: &mut IntervalSum) -> Option<()> {
+    let (date, time) = text.split_once('T').unwrap_or((text, ""));
+    if date.is_empty() && time.is_empty() {
+        return None;
+    }
+    // The alternative format: `P0001-02-03T04:05:06`.
+    if !date.chars().chain(time.chars()).any(|c| c.is_ascii_alphabetic()) && (date.contains('-') || time.contains(':')) {
+        for (amount, unit) in date.splitn(3, '-').filter(|_| !date.is_empty()).zip(["year", "mon", "day"]) {
+            sum.add(amount.parse().ok()?, unit)?;
+        }
+        return if time.is_empty() { Some(()) } else { sum.clock(time) };
+    }
+    for (part, units) in [
+        (date, [('Y', "year"), ('M', "mon"), ('W', "week"), ('D', "day")]),
+        (time, [('H', "hour"), ('M', "minute"), ('S', "second"), ('?', "")]),
+    ] {
+        let mut rest = part;
+        while !rest.is_empty() {
+            let at = rest.find(|c: char| c.is_ascii_alphabetic())?;
+            let unit = units.iter().find(|(letter, _)| rest[at..].starts_with(*letter))?.1;
+            sum.add(rest[..at].parse().ok()?, unit)?;
+            rest = &rest[at + 1..];
+        }
+    }
+    Some(())
+}
+
+/// The parts of an interval, wider than the result.
+#[derive(Default)]
+struct IntervalSum {
+    months: i128,
+    days: i128,
+    nanos: i128,
+}
+
+impl IntervalSum {
+    /// Fractions go down into the next smaller part, with months of 30 days, as in Postgres.
+    fn add(&mut self, amount: f64, unit: &str) -> Option<()> {
+        if amount.abs() > 1e18 {
+            return None;
+        }
+        let unit = unit.to_ascii_lowercase();
+        let months = match unit.trim_end_matches('s') {
+            "year" | "yr" | "y" => 12.0,
+            "decade" => 120.0,
+            "century" | "centurie" => 1200.0,
+            "millennium" | "millennia" => 12_000.0,
+            "month" | "mon" => 1.0,
+            _ => 0.0,
+        };
+        if months > 0.0 {
+            let total = if months > 1.0 { (amount * months).round_ties_even() } else { amount };
+            self.months += total.trunc() as i128;
+            return self.add(total.fract() * 30.0, "day");
+        }
+        let days = match unit.trim_end_matches('s') {
+            "day" | "d" => 1.0,
+            "week" | "w" => 7.0,
+            _ => 0.0,
+        };
+        if days > 0.0 {
+            let total = amount * days;
+            self.days += total.trunc() as i128;
+            self.nanos += (total.fract() * 86_400e6).round() as i128 * 1000;
+            return Some(());
+        }
+        let micros = match unit.as_str() {
+            "hour" | "hours" | "hr" | "hrs" | "h" => 3_600e6,
+            "minute" | "minutes" | "min" | "mins" | "m" => 60e6,
+            "second" | "seconds" | "sec" | "secs" | "s" => 1e6,
+            "millisecond" | "milliseconds" | "msec" | "msecs" | "ms" => 1e3,
+            "microsecond" | "microseconds" | "usec" | "usecs" | "us" => 1.0,
+            _ => return None,
+        };
+        self.nanos += (amount * micros).round() as i128 * 1000;
+        Some(())
+    }
+
+    /// `[+-]H+:MM[:SS[.fraction]]`, nanoseconds kept.
+    fn clock(&mut self, text: &str) -> Option<()> {
+        let (negative, digits) = match text.split_at_checked(1)? {
+            ("-", rest) => (true, rest),
+            ("+", rest) => (false, rest),
+            _ => (false, text),
+        };
+        // With a fraction, two fields are minutes and seconds.
+        let hours = (digits.matches(':').count() == 1 && digits.contains('.')).then_some("0");
+        let mut parts = hours.into_iter().chain(digits.split(':'));
+        let number = |part: &str| if part.bytes().all(|b| b.is_ascii_digit()) { part.parse::<u32>().ok().map(i128::from) } else { None };
+        let (hours, minutes) = (number(parts.next()?)?, number(parts.next()?).filter(|m| *m < 60)?);
+        let (seconds, fraction) = match parts.next() {
+            None => (0, 0),
+            Some(part) => {
+                let (second, fraction) = part.split_once('.').unwrap_or((part, ""));
+                let padded: String = fraction.chars().chain("000000000".chars()).take(9).collect();
+                (number(second).filter(|s| *s < 60)?, number(&padded)?)
+            }
+        };
+        if parts.next().is_some() {
+            return None;
+        }
+        let nanos = ((hours * 60 + minutes) * 60 + seconds) * 1_000_000_000 + fraction;
+        self.nanos += if negative { -nanos } else { nanos };
+        Some(())
+    }
+
+    fn negate(&mut self) {
+        *self = IntervalSum { months: -self.months, days: -self.days, nanos: -self.nanos };
+    }
+
+    fn finish(self) -> Option<IntervalMonthDayNano> {
+        Some(IntervalMonthDayNano::new(self.months.try_into().ok()?, self.days.try_into().ok()?, self.nanos.try_into().ok()?))
+    }
+}

@@ -1,0 +1,24 @@
+//! Text to dates, times, timestamps and intervals, with Postgres' syntax and errors.
+
+mod datetime;
+mod interval;
+
+pub(crate) use datetime::{parse_date, parse_time, parse_timestamp};
+pub(crate) use interval::parse_interval;
+
+use crate::value_text::civil_from_days;
+
+/// Days of a date of the proleptic calendar since the Unix epoch (Hinnant's `days_from_civil`); `None`: no such day.
+pub fn days_from_civil(year: i64, month: u32, day: u32) -> Option<i64> {
+    if !(1..=12).contains(&month) || !(1..=31).contains(&day) || !(-5_000_000..=5_900_000).contains(&year) {
+        return None;
+    }
+    let shifted = year - i64::from(month <= 2);
+    let era = shifted.div_euclid(400);
+    let year_of_era = shifted.rem_euclid(400);
+    let of_year = (153 * (i64::from(month) + if month > 2 { -3 } else { 9 }) + 2) / 5 + i64::from(day) - 1;
+    let of_era = year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + of_year;
+    let days = era * 146_097 + of_era - 719_468;
+    // Days that a month does not have come out in the next one.
+    (civil_from_days(days) == (year, month, day)).then_some(days)
+}
