@@ -15,6 +15,8 @@ use arrow::datatypes::{
     TimeUnit, TimestampMicrosecondType,
 };
 use eddyline_types::json::{Json, Kind};
+use eddyline_types::map;
+use eddyline_types::network::{self, Network};
 use eddyline_types::sql_types::JSONB;
 use eddyline_types::value_parse::parse_column;
 use eddyline_types::value_text::TextColumn;
@@ -38,6 +40,7 @@ pub fn is_assignable(from: &DataType, to: &DataType, literal: bool) -> bool {
         || (is_text(to) && !matches!(from, DataType::Binary))
         || (literal && is_text(from))
         || (list(from) && list(to))
+        || (network::is_network(from) && network::is_network(to))
         || matches!((from, to), (DataType::Timestamp(..) | DataType::Interval(_), DataType::Time64(_)))
         || matches!((from, to), (DataType::Time64(_), DataType::Interval(_)) | (DataType::Struct(_), DataType::Struct(_)))
         || matches!((from, to), (DataType::Time64(_), DataType::Time64(_)) | (DataType::Interval(_), DataType::Interval(_)))
@@ -55,7 +58,7 @@ pub fn assign(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
     }
     if is_text(to) {
         let texts = TextColumn::new(array.as_ref());
-        let spelt = (0..array.len()).map(|row| array.is_valid(row).then(|| spelling(array, &texts, row)));
+        let spelt = (0..array.len()).map(|row| array.is_valid(row).then(|| spelling(&texts, row)));
         return strict(&(Arc::new(StringArray::from_iter(spelt)) as ArrayRef), to);
     }
     if *from == JSONB {
@@ -83,7 +86,11 @@ pub fn assign(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
             // A slice shares its elements with other rows, whose values must not fail the cast.
             let own = arrow::compute::take(array, &arrow::array::UInt32Array::from_iter_values(0..array.len() as u32), None)?;
             let (_, offsets, values, nulls) = own.as_list::<i32>().clone().into_parts();
-            Ok(Arc::new(arrow::array::ListArray::try_new(element.clone(), offsets, assign(&values, element.data_type())?, nulls)?))
+            let lists = arrow::array::ListArray::try_new(element.clone(), offsets, assign(&values, element.data_type())?, nulls)?;
+            if map::parts(to).is_some() { map::sorted(&lists, false) } else { Ok(Arc::new(lists)) }
+        }
+        _ if network::is_network(from) && network::is_network(to) => {
+            Ok(network::column(array.as_fixed_size_binary().iter().map(|value| value.map(Network::decode)).collect(), to))
         }
         (DataType::Struct(given), DataType::Struct(fields)) if given.len() == fields.len() => {
             let columns = array.as_struct().columns().iter().zip(fields).map(|(column, field)| assign(column, field.data_type()));
@@ -132,6 +139,10 @@ pub fn assign(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
             let days: Date32Array = array.as_primitive::<TimestampMicrosecondType>().unary(day);
             Ok(Arc::new(days))
         }
+        (DataType::Timestamp(TimeUnit::Microsecond, _), DataType::Time64(TimeUnit::Microsecond)) => {
+            let time = |moment: i64| (!matches!(moment, i64::MIN | i64::MAX)).then(|| moment.rem_euclid(DAY_MICROS));
+            Ok(Arc::new(array.as_primitive::<TimestampMicrosecondType>().unary_opt::<_, Time64MicrosecondType>(time)))
+        }
         (DataType::Time64(_), DataType::Interval(_)) => {
             let times = strict(array, &DataType::Time64(TimeUnit::Microsecond))?;
             let intervals: IntervalMonthDayNanoArray =
@@ -176,11 +187,12 @@ fn digits_of_floats(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
     parse_column(to, &texts.iter().map(Option::as_deref).collect::<Vec<_>>())
 }
 
-/// A truth value is spelt out by a cast; the wire has one letter for it.
-fn spelling(array: &ArrayRef, texts: &TextColumn<'_>, row: usize) -> String {
-    match array.as_boolean_opt() {
-        Some(values) => values.value(row).to_string(),
-        None => texts.text(row),
+/// A truth value is spelt out by a cast; the wire has one letter for it. An address always gets its prefix length.
+fn spelling(texts: &TextColumn<'_>, row: usize) -> String {
+    match texts {
+        TextColumn::Bool(values) => values.value(row).to_string(),
+        TextColumn::Network(values) => Network::decode(values.value(row)).text(true),
+        _ => texts.text(row),
     }
 }
 

@@ -61,7 +61,7 @@ fn is_castable(from: &DataType, to: &DataType) -> bool {
     let is_number = |t: Type| matches!(t, Type::Int2 | Type::Int4 | Type::Int8 | Type::Float4 | Type::Float8 | Type::Numeric);
     match (a, b) {
         _ if a == b || a == Type::Text || b == Type::Text => true,
-        (Type::Int4, Type::Bool) | (Type::Bool, Type::Int4) => true,
+        (Type::Int4, Type::Bool) | (Type::Bool, Type::Int4) | (Type::Inet, Type::Cidr) | (Type::Cidr, Type::Inet) => true,
         (Type::Jsonb, to) => is_number(to) || to == Type::Bool,
         (Type::Date, to) => matches!(to, Type::Timestamp | Type::Timestamptz),
         (Type::Timestamp | Type::Timestamptz, to) => matches!(to, Type::Date | Type::Time | Type::Timestamp | Type::Timestamptz),
@@ -139,7 +139,11 @@ impl ScalarUDFImpl for Convert {
 
     fn return_field_from_args(&self, args: ReturnFieldArgs<'_>) -> Result<FieldRef> {
         match args.arg_fields {
-            [value, sample] => Ok(Arc::new(sample.as_ref().clone().with_name(self.name()).with_nullable(value.is_nullable()))),
+            [value, sample] => {
+                // An infinite timestamp has no time of day.
+                let is_nullable = value.is_nullable() || matches!(sample.data_type(), DataType::Time64(_));
+                Ok(Arc::new(sample.as_ref().clone().with_name(self.name()).with_nullable(is_nullable)))
+            }
             _ => Err(wrong_call()),
         }
     }

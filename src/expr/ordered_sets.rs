@@ -16,10 +16,13 @@ use datafusion::logical_expr::{
 use eddyline_types::{Error, SqlState};
 use std::sync::Arc;
 
-/// Both functions.
+/// These, and `percentile_cont` of doubles as `eddy_interpolated`. Stored plans name DataFusion's, which keeps six digits of the weight.
 pub fn all() -> Vec<Arc<AggregateUDF>> {
     let function = |name, arguments| OrderedSet { name, signature: Signature::any(arguments, Volatility::Immutable) };
-    [function("mode", 1), function("percentile_disc", 2)].into_iter().map(|f| Arc::new(AggregateUDF::from(f))).collect()
+    [function("mode", 1), function("percentile_disc", 2), function("eddy_interpolated", 2)]
+        .into_iter()
+        .map(|f| Arc::new(AggregateUDF::from(f)))
+        .collect()
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]
@@ -34,6 +37,8 @@ enum Pick {
     Mode,
     /// The first value with at least this share of all at or before it; `None`: NULL.
     Fraction(Option<f64>),
+    /// Between the two doubles around this share.
+    Interpolated(f64),
 }
 
 impl AggregateUDFImpl for OrderedSet {
@@ -78,7 +83,7 @@ impl AggregateUDFImpl for OrderedSet {
                 if let Some(f) = fraction.filter(|f| !(0.0..=1.0).contains(f)) {
                     return Err(failure(&format!("percentile value {f} is not between 0 and 1")));
                 }
-                Pick::Fraction(fraction)
+                fraction.filter(|_| self.name == "eddy_interpolated").map_or(Pick::Fraction(fraction), Pick::Interpolated)
             }
         };
         Ok(Box::new(Values { of, options, pick, parts: Vec::new() }))
@@ -131,6 +136,11 @@ impl Accumulator for Values {
         let at = match self.pick {
             Pick::Fraction(None) => return ScalarValue::try_from(&self.of),
             Pick::Fraction(Some(fraction)) => ((fraction * all.len() as f64).ceil() as usize).clamp(1, all.len()) - 1,
+            Pick::Interpolated(fraction) => {
+                let (numbers, rank) = (datafusion::common::cast::as_float64_array(&all)?, fraction * (all.len() - 1) as f64);
+                let [low, high] = [rank.floor(), rank.ceil()].map(|at| numbers.value(order.value(at as usize) as usize));
+                return Ok(ScalarValue::from(if rank.fract() == 0.0 { low } else { low + rank.fract() * (high - low) }));
+            }
             Pick::Mode => {
                 let converter = RowConverter::new(vec![SortField::new(self.of.clone())])?;
                 let rows = converter.convert_columns(&[take(&all, &order, None)?])?;

@@ -2,18 +2,26 @@
 //!
 //! `tests/it/conformance.rs` compares the results of queries with and without each optional rule.
 
-use datafusion::common::Result;
+use crate::walk::Walk;
 use datafusion::common::tree_node::Transformed;
-use datafusion::logical_expr::{Expr, LogicalPlan};
-use datafusion::optimizer::push_down_filter::PushDownFilter;
+use datafusion::common::{DFSchema, FunctionalDependencies, Result};
+use datafusion::logical_expr::expr_rewriter::NamePreserver;
+use datafusion::logical_expr::{Aggregate, BinaryExpr, Distinct, Expr, LogicalPlan, Operator, Projection};
 use datafusion::optimizer::{ApplyOrder, Optimizer, OptimizerConfig, OptimizerRule};
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
 use std::sync::Arc;
 
 /// Rules without which some plans cannot run.
-pub const REQUIRED: [&str; 6] =
-    ["replace_distinct_aggregate", "eliminate_limit", "OutputRequirements", "EnsureRequirements", "EnsureCooperative", "SanityCheckPlan"];
+pub const REQUIRED: [&str; 7] = [
+    "replace_distinct_aggregate",
+    "eliminate_limit",
+    "join_selection",
+    "OutputRequirements",
+    "EnsureRequirements",
+    "EnsureCooperative",
+    "SanityCheckPlan",
+];
 
 /// Logical rules that make plans faster.
 pub const LOGICAL: [&str; 10] = [
@@ -32,13 +40,13 @@ pub const LOGICAL: [&str; 10] = [
 /// Physical rules that make plans faster.
 ///
 /// Left out for wrong results: `LimitPushPastWindows` cuts the input of `count(*) OVER ()`, and `FilterPushdown` confuses columns of one name.
-pub const PHYSICAL: [&str; 3] = ["join_selection", "ProjectionPushdown", "CombinePartialFinalAggregate"];
+pub const PHYSICAL: [&str; 2] = ["ProjectionPushdown", "CombinePartialFinalAggregate"];
 
 /// The required logical rules and the chosen optional ones, in DataFusion's order.
 pub fn logical(is_chosen: &dyn Fn(&str) -> bool) -> Vec<Arc<dyn OptimizerRule + Send + Sync>> {
     let mut rules = Optimizer::new().rules;
     rules.retain(|rule| REQUIRED.contains(&rule.name()) || (LOGICAL.contains(&rule.name()) && is_chosen(rule.name())));
-    rules.into_iter().map(|rule| if rule.name() == FilterPushdown.name() { Arc::new(FilterPushdown) } else { rule }).collect()
+    rules.into_iter().map(|rule| Arc::new(Guarded(rule)) as _).collect()
 }
 
 /// The same for physical rules.
@@ -52,29 +60,111 @@ pub fn physical(is_chosen: &dyn Fn(&str) -> bool) -> Vec<Arc<dyn PhysicalOptimiz
     rules
 }
 
-/// DataFusion's filter pushdown, stopped at aggregates that return a row for empty input. It would move a constant condition below them.
+/// A rule of DataFusion, kept away from the plans that it gets wrong.
 #[derive(Debug)]
-pub struct FilterPushdown;
+struct Guarded(Arc<dyn OptimizerRule + Send + Sync>);
 
-impl OptimizerRule for FilterPushdown {
+impl OptimizerRule for Guarded {
     fn name(&self) -> &str {
-        "push_down_filter"
+        self.0.name()
     }
 
     fn apply_order(&self) -> Option<ApplyOrder> {
-        Some(ApplyOrder::TopDown)
+        self.0.apply_order()
     }
 
     fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
-        let mut below = &plan;
-        while let LogicalPlan::Filter(filter) = below {
-            below = &filter.input;
-        }
-        match below {
-            LogicalPlan::Aggregate(aggregate) if matches!(aggregate.group_expr[..], [] | [Expr::GroupingSet(_)]) => {
-                Ok(Transformed::no(plan))
+        match (self.name(), plan) {
+            // It would move a constant condition below the aggregate.
+            ("push_down_filter", plan) if filters_total(&plan) => Ok(Transformed::no(plan)),
+            // These two trust functional dependencies, which DataFusion keeps through Unnest and outer joins.
+            ("replace_distinct_aggregate", LogicalPlan::Distinct(Distinct::All(input))) if !input.schema().fields().is_empty() => {
+                Ok(Transformed::yes(LogicalPlan::Aggregate(Aggregate::try_new(input.clone(), columns(&input), Vec::new())?)))
             }
-            _ => PushDownFilter::new().rewrite(plan, config),
+            ("optimize_projections", plan) if plan.has(groups_dependent_columns) => {
+                self.0.rewrite(plan.map_up(without_dependencies)?.data, config)
+            }
+            ("simplify_expressions", plan) => {
+                let Transformed { data, transformed: is_shielded, .. } = with_expressions(plan, shielded)?;
+                let simplified = self.0.rewrite(data, config)?;
+                if is_shielded { with_expressions(simplified.data, unshielded) } else { Ok(simplified) }
+            }
+            (_, plan) => self.0.rewrite(plan, config),
         }
     }
+}
+
+/// Whether filters read an aggregate that returns a row for empty input.
+fn filters_total(plan: &LogicalPlan) -> bool {
+    match plan {
+        LogicalPlan::Filter(filter) => filters_total(&filter.input),
+        LogicalPlan::Aggregate(aggregate) => matches!(aggregate.group_expr[..], [] | [Expr::GroupingSet(_)]),
+        _ => false,
+    }
+}
+
+fn columns(plan: &LogicalPlan) -> Vec<Expr> {
+    plan.schema().columns().into_iter().map(Expr::Column).collect()
+}
+
+fn groups_dependent_columns(plan: &LogicalPlan) -> bool {
+    matches!(plan, LogicalPlan::Aggregate(a) if a.group_expr.len() > 1 && !a.input.schema().functional_dependencies().is_empty())
+}
+
+fn without_dependencies(mut plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+    let (true, LogicalPlan::Aggregate(Aggregate { input, .. })) = (groups_dependent_columns(&plan), &mut plan) else {
+        return Ok(Transformed::no(plan));
+    };
+    let schema = DFSchema::clone(input.schema()).with_functional_dependencies(FunctionalDependencies::empty())?;
+    *input = Arc::new(LogicalPlan::Projection(Projection::try_new_with_schema(columns(input), input.clone(), Arc::new(schema))?));
+    Ok(Transformed::yes(plan))
+}
+
+/// An alias, which the simplifier does not look through.
+const SHIELD: &str = "\u{1}shield";
+
+fn with_expressions(plan: LogicalPlan, rewrite: fn(Expr) -> Result<Transformed<Expr>>) -> Result<Transformed<LogicalPlan>> {
+    let names = NamePreserver::new(&plan);
+    plan.map_expressions(|expr| {
+        if !expr.has(|part| may_become_list(part) || is_shield(part)) || matches!(expr, Expr::GroupingSet(_)) {
+            return Ok(Transformed::no(expr));
+        }
+        let name = names.save(&expr);
+        Ok(rewrite(expr)?.update_data(|expr| name.restore(expr)))
+    })
+}
+
+fn may_become_list(expr: &Expr) -> bool {
+    match expr {
+        Expr::ScalarFunction(call) => matches!(call.name(), "eddy_any" | "eddy_all"),
+        other => matches!(other, Expr::InList(_) | Expr::Not(_) | Expr::BinaryExpr(BinaryExpr { op: Operator::Or, .. })),
+    }
+}
+
+fn is_shield(expr: &Expr) -> bool {
+    matches!(expr, Expr::Alias(alias) if alias.name == SHIELD)
+}
+
+/// The simplifier intersects IN lists as sets of expressions, which is wrong for NULLs, columns and parameters. This keeps them apart.
+fn shielded(expr: Expr) -> Result<Transformed<Expr>> {
+    let mut lists = 0;
+    let has_two = expr.has(|part| {
+        lists += usize::from(may_become_list(part));
+        lists > 1
+    });
+    if !has_two {
+        return Ok(Transformed::no(expr));
+    }
+    let is_or = |expr: &Expr| matches!(expr, Expr::BinaryExpr(BinaryExpr { op: Operator::Or, .. }));
+    expr.map_up(|parent| {
+        let in_chain = is_or(&parent);
+        datafusion::common::tree_node::TreeNode::map_children(parent, |child| {
+            let is_apart = may_become_list(&child) && !(in_chain && is_or(&child));
+            Ok(if is_apart { Transformed::yes(child.alias(SHIELD)) } else { Transformed::no(child) })
+        })
+    })
+}
+
+fn unshielded(expr: Expr) -> Result<Transformed<Expr>> {
+    expr.map_up(|part| Ok(if is_shield(&part) { Transformed::yes(part.unalias()) } else { Transformed::no(part) }))
 }

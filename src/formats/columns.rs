@@ -58,6 +58,7 @@ pub fn sql_name(data_type: &DataType) -> Option<&'static str> {
         DataType::Binary => "bytea",
         t if *t == JSONB => "jsonb",
         t if *t == UUID => "uuid",
+        t if eddyline_types::network::is_network(t) => eddyline_types::sql_types::pg_type(t).name,
         DataType::Date32 => "date",
         DataType::Time64(TimeUnit::Microsecond) => "time",
         DataType::Timestamp(_, None) => "timestamp",
@@ -87,7 +88,7 @@ fn refuse(column: Option<&ColumnDef>) -> Result<()> {
     match column {
         Some(c) => Err(Error::user(
             SqlState::INVALID_PARAMETER_VALUE,
-            format!("column \"{}\" has type {}, which no connector can read", c.name, c.data_type),
+            format!("column \"{}\" has type {}, which no connector can read", c.name, c.type_name()),
         )),
         None => Ok(()),
     }

@@ -82,6 +82,17 @@ fn write(column: &TextColumn, array: &dyn Array, row: usize, out: &mut Vec<u8>) 
             }
             out.push(b']');
         }
+        TextColumn::Map(maps, parts) => {
+            let (values, offsets) = (arrow::array::as_struct_array(maps.values()).column(1), maps.value_offsets());
+            out.push(b'{');
+            for at in offsets[row]..offsets[row + 1] {
+                out.extend((at > offsets[row]).then_some(b','));
+                quote(&parts[0].text(at as usize), out);
+                out.push(b':');
+                write(&parts[1], values, at as usize, out);
+            }
+            out.push(b'}');
+        }
         TextColumn::Struct(parts, fields) => {
             out.push(b'{');
             for (i, (field, part)) in fields.iter().zip(parts.columns()).enumerate() {

@@ -11,6 +11,7 @@ use arrow::buffer::{Buffer, NullBuffer, OffsetBuffer, ScalarBuffer};
 use arrow::compute::kernels::cast_utils::parse_interval_month_day_nano;
 use arrow::datatypes::{ArrowNativeType, DataType, Field, IntervalMonthDayNano, TimeUnit, i256};
 use eddyline_types::Result;
+use eddyline_types::network::{self, Network};
 use eddyline_types::sql_types::{JSONB, NUMERIC, UUID};
 use std::sync::Arc;
 
@@ -37,6 +38,7 @@ pub(crate) enum Values {
         bytes: Vec<u8>,
     },
     Uuid(Vec<[u8; 16]>),
+    Network(Vec<Option<Network>>, DataType),
     Date(Vec<i32>),
     Time(Vec<i64>),
     Timestamp(Vec<i64>, TimeUnit, Option<Arc<str>>),
@@ -65,6 +67,7 @@ impl Values {
                 Values::Binary { ends, bytes }
             }
             t if *t == JSONB => Values::Json { ends: vec![0], bytes: vec![] },
+            t if network::is_network(t) => Values::Network(vec![], t.clone()),
             t if *t == UUID => Values::Uuid(vec![]),
             DataType::Date32 => Values::Date(vec![]),
             DataType::Time64(_) => Values::Time(vec![]),
@@ -92,6 +95,7 @@ impl Values {
             Values::Numeric(v) => v.push(i256::ZERO),
             Values::Text { ends, bytes } | Values::Binary { ends, bytes } => ends.push(bytes.len() as i32),
             Values::Json { ends, bytes } => ends.push(bytes.len() as i64),
+            Values::Network(v, _) => v.push(None),
             Values::Uuid(v) => v.push([0; 16]),
             Values::Interval(v) => v.push(IntervalMonthDayNano::ZERO),
             Values::List { ends, items } => ends.push(items.len() as i32),
@@ -124,6 +128,7 @@ impl Values {
                 bytes.extend_from_slice(&eddyline_types::json::parse(text).map_err(|_| Bad::Syntax)?);
                 ends.push(bytes.len() as i64);
             }
+            Values::Network(v, of) => v.push(Some(Network::parse(&String::from_utf8_lossy(text), of).map_err(|_| Bad::Syntax)?)),
             Values::Uuid(v) => v.push(parse::uuid(text)?),
             Values::Date(v) => v.push(parse::date(text)?),
             Values::Time(v) => v.push(parse::time(text)?),
@@ -150,6 +155,7 @@ impl Values {
             Values::Text { .. } => "text",
             Values::Binary { .. } => "bytea",
             Values::Json { .. } => "jsonb",
+            Values::Network(_, of) => eddyline_types::sql_types::pg_type(of).name,
             Values::Uuid(_) => "uuid",
             Values::Date(_) => "date",
             Values::Time(_) => "time",
@@ -178,6 +184,7 @@ impl Values {
                 ends.truncate(rows + 1);
                 bytes.truncate(ends[rows] as usize);
             }
+            Values::Network(v, _) => v.truncate(rows),
             Values::Uuid(v) => v.truncate(rows),
             Values::Interval(v) => v.truncate(rows),
             Values::List { ends, items } => {
@@ -209,6 +216,7 @@ impl Values {
                 let offsets = OffsetBuffer::new(std::mem::replace(ends, vec![0]).into());
                 Arc::new(LargeBinaryArray::try_new(offsets, Buffer::from_vec(std::mem::take(bytes)), valid)?)
             }
+            Values::Network(v, of) => network::column(std::mem::take(v), of),
             Values::Uuid(v) => {
                 let bytes = Buffer::from_vec(std::mem::take(v).into_flattened());
                 Arc::new(FixedSizeBinaryArray::try_new(16, bytes, valid)?)

@@ -11,7 +11,7 @@ use crate::run;
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse, web};
 use eddyline_protocol::{Catalog, JobStatus, Relation, RelationKind};
-use eddyline_types::sql_types::{parse_name, sql_name};
+use eddyline_types::sql_types::parse_name;
 use eddyline_types::{Error, SqlState};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -112,9 +112,7 @@ fn describe(app: &App, catalog: &Catalog, relation: &Relation) -> Description {
         schema: relation.schema_name.clone(),
         name: relation.name.clone(),
         kind: relation.kind.name(),
-        columns: seen
-            .map(|c| DescribedColumn { name: c.name.clone(), r#type: sql_name(&c.data_type).to_string(), nullable: !c.is_required() })
-            .collect(),
+        columns: seen.map(|c| DescribedColumn { name: c.name.clone(), r#type: c.type_name(), nullable: !c.is_required() }).collect(),
         key: key.map(|c| c.name.clone()).collect(),
         append_only: relation.append_only,
         depends_on: relation.depends_on.iter().filter_map(|id| catalog.relations.get(id)).map(|r| r.name.clone()).collect(),

@@ -5,6 +5,7 @@
 use arrow::array::*;
 use arrow::compute::cast;
 use arrow::datatypes::*;
+use eddyline_types::network::{self, Network};
 use eddyline_types::sql_types::NUMERIC;
 use eddyline_types::value_text::TextColumn;
 use eddyline_types::{Error, Result, SqlState, sql_types};
@@ -113,6 +114,7 @@ fn write_binary(array: &dyn Array, row: usize, out: &mut Vec<u8>) -> Result<()> 
             TextColumn::new(array).write(row, out);
         }
         T::BinaryView => out.extend_from_slice(array.as_binary_view().value(row)),
+        of if network::is_network(of) => Network::decode(array.as_fixed_size_binary().value(row)).write_wire(*of == network::CIDR, out),
         T::FixedSizeBinary(_) => out.extend_from_slice(array.as_fixed_size_binary().value(row)),
         T::Date32 => match value!(Date32Type) {
             infinite @ (i32::MIN | i32::MAX) => put!(infinite),
@@ -151,7 +153,7 @@ fn write_binary(array: &dyn Array, row: usize, out: &mut Vec<u8>) -> Result<()> 
             put!(micros.ok_or_else(|| Error::user(SqlState::DATETIME_OVERFLOW, "interval out of range"))?);
             put!(0i64);
         }
-        T::List(_) => write_list(array, row, out)?,
+        T::List(_) if eddyline_types::map::parts(array.data_type()).is_none() => write_list(array, row, out)?,
         T::Struct(_) => {
             let fields = array.as_struct();
             put!(fields.num_columns() as i32);

@@ -7,6 +7,7 @@ use crate::message::{Bind, violation};
 use arrow::array::*;
 use arrow::compute::{CastOptions, cast_with_options};
 use arrow::datatypes::*;
+use eddyline_types::network::{self, Network};
 use eddyline_types::sql_types::{self, *};
 use eddyline_types::value_parse::parse_column;
 use eddyline_types::{Error, Result, SqlState};
@@ -77,6 +78,9 @@ fn same_family(a: &DataType, b: &DataType) -> bool {
 pub(crate) fn convert(array: ArrayRef, wanted: &DataType) -> Result<ArrayRef> {
     if array.data_type() == wanted {
         return Ok(array);
+    }
+    if let Some(texts) = array.as_string_opt::<i32>().filter(|_| wanted.is_nested() || network::is_network(wanted)) {
+        return parse_column(wanted, &texts.iter().collect::<Vec<_>>());
     }
     let options = CastOptions { safe: false, ..CastOptions::default() };
     cast_with_options(&array, wanted, &options).map_err(|e| {
@@ -161,6 +165,10 @@ pub(crate) fn binary(value: &[u8], oid: u32) -> Result<ArrayRef, Wrong> {
             array!(IntervalMonthDayNanoArray, IntervalMonthDayNano::new(months, days, nanos))
         }
         PG_NUMERIC => numeric(value)?,
+        PG_INET | PG_CIDR => {
+            let of = if *known == PG_INET { network::INET } else { network::CIDR };
+            parse_column(&of, &[Some(&Network::from_wire(value).ok_or(Wrong::Format)?.text(true))])?
+        }
         PG_UUID => {
             let bytes: [u8; 16] = fixed(value)?;
             Arc::new(FixedSizeBinaryArray::try_from_iter(std::iter::once(bytes))?)

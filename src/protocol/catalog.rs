@@ -52,6 +52,9 @@ pub struct ColumnDef {
     /// Relations with a smaller number know the column by this name, or (`None`) not at all; ascending. Their queries mean what they meant.
     #[serde(deserialize_with = "crate::codec::since::<4, _, _>")]
     pub history: Vec<(ObjectId, Option<String>)>,
+    /// What its declared type says beyond `data_type` and `length`.
+    #[serde(deserialize_with = "crate::codec::since::<12, _, _>", serialize_with = "crate::codec::added_in::<12, _, _>")]
+    pub declared: Option<Arc<crate::declared::DeclaredType>>,
 }
 
 /// Whether INSERT may give an identity column a value.
@@ -93,6 +96,7 @@ impl ColumnDef {
             identity: None,
             required: false,
             history: Vec::new(),
+            declared: None,
         }
     }
 
@@ -140,6 +144,7 @@ pub enum RelationKind {
     Function,
     Index,
     Subscription,
+    Type,
 }
 
 impl RelationKind {
@@ -155,6 +160,7 @@ impl RelationKind {
             RelationKind::Function => "function",
             RelationKind::Index => "index",
             RelationKind::Subscription => "subscription",
+            RelationKind::Type => "type",
         }
     }
 
@@ -167,7 +173,7 @@ impl RelationKind {
             RelationKind::Sequence => &[Right::Select, Right::Update, Right::Usage],
             RelationKind::Function => &[Right::Execute],
             // Nobody but its owner has to do with it.
-            RelationKind::Sink | RelationKind::Index | RelationKind::Subscription => &[],
+            RelationKind::Sink | RelationKind::Index | RelationKind::Subscription | RelationKind::Type => &[],
         }
     }
 }
@@ -367,6 +373,13 @@ pub enum CatalogChange {
         /// Old and new.
         pairs: Vec<(ObjectId, ObjectId)>,
     },
+    /// ALTER TYPE .. ADD VALUE; refused if another label has been added meanwhile.
+    AddLabel {
+        /// The enum type.
+        relation: ObjectId,
+        /// All its labels, with the new one.
+        labels: Vec<String>,
+    },
 }
 
 /// An entry of the catalog.
@@ -432,9 +445,12 @@ impl Relation {
     pub fn has_job(&self) -> bool {
         match self.kind {
             RelationKind::Table | RelationKind::MaterializedView | RelationKind::Sink | RelationKind::Index => true,
-            RelationKind::Source | RelationKind::View | RelationKind::Sequence | RelationKind::Function | RelationKind::Subscription => {
-                false
-            }
+            RelationKind::Source
+            | RelationKind::View
+            | RelationKind::Sequence
+            | RelationKind::Function
+            | RelationKind::Subscription
+            | RelationKind::Type => false,
         }
     }
 }

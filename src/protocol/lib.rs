@@ -11,6 +11,7 @@ pub mod chunk_bytes;
 pub mod codec;
 mod codec_1;
 pub mod control;
+pub mod declared;
 pub mod fence;
 pub mod frontier;
 pub mod function;

@@ -57,7 +57,7 @@ impl LaterKind {
             RelationKind::Table | RelationKind::View | RelationKind::MaterializedView | RelationKind::Source => Some(LaterKind::Tables),
             RelationKind::Sequence => Some(LaterKind::Sequences),
             RelationKind::Function => Some(LaterKind::Functions),
-            RelationKind::Sink | RelationKind::Index | RelationKind::Subscription => None,
+            RelationKind::Sink | RelationKind::Index | RelationKind::Subscription | RelationKind::Type => None,
         }
     }
 

@@ -24,6 +24,7 @@ pub mod status;
 mod subscriptions;
 #[cfg(test)]
 mod testing;
+mod types;
 
 pub use coordinator::CoordinatorConfig;
 pub use driver::VersionSink;

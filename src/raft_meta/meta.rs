@@ -382,11 +382,22 @@ impl Meta {
         shards: u32,
     ) -> Result<ObjectId> {
         let parallelism = if shards == 0 { self.inner.config.parallelism } else { shards };
+        self.check_codec(&relation)?;
         let new = Box::new(NewRelation { relation, graph, parallelism, sequences });
         match self.ask(Ask::Create { token, new }, None).await? {
             Reply::Created(id) => Ok(id),
             _ => Err(wrong_answer()),
         }
+    }
+
+    /// Refuses a definition that a node of an earlier release could not read.
+    fn check_codec(&self, relation: &Relation) -> Result<()> {
+        if self.state().codec < 12 && relation.columns.iter().any(|column| column.declared.is_some()) {
+            return Err(Error::unavailable(
+                "user-defined types and time precisions need every node in eddy_catalog.nodes upgraded or removed",
+            ));
+        }
+        Ok(())
     }
 
     /// Ends a CREATE, which then fails and leaves nothing behind, unless it is all but done.
@@ -404,6 +415,9 @@ impl Meta {
     pub async fn change_catalog(&self, mut change: CatalogChange) -> Result<()> {
         if let CatalogChange::SetParallelism { shards: shards @ 0, .. } = &mut change {
             *shards = self.inner.config.parallelism;
+        }
+        if let CatalogChange::AlterTable { relation, .. } = &change {
+            self.check_codec(relation)?;
         }
         self.ask(Ask::Catalog { change: Box::new(change) }, Some(Duration::from_secs(60))).await.map(drop)
     }

@@ -124,7 +124,7 @@ impl MetaState {
 
     fn apply_change(&mut self, change: &Change) -> Result<Outcome, Refusal> {
         match change {
-            Change::CreateRelation(new) => self.create(new),
+            Change::CreateRelation(new) => crate::types::check_columns(&self.catalog, &new.relation).and_then(|()| self.create(new)),
             Change::SetJobStatus { jobs, status } => {
                 self.set_status(jobs, status);
                 Ok(Outcome::Done)
@@ -144,7 +144,7 @@ impl MetaState {
                 (self.catalog, self.version) = (Arc::new(new.catalog.clone()), Arc::new(new.version.clone()));
                 Ok(Outcome::Done)
             }
-            Change::Catalog(change) => self.change_objects(change),
+            Change::Catalog(change) => crate::types::check_change(&self.catalog, change).and_then(|()| self.change_objects(change)),
             Change::Register { node, info } => self.register(*node, info),
             Change::Restore { state, cluster, key } => self.restore(state, *cluster, key),
             Change::Remove { node } => match self.nodes.remove(node) {
@@ -484,6 +484,7 @@ impl MetaState {
                     Arc::make_mut(job).parallelism = shards;
                 }
             }
+            CatalogChange::AddLabel { relation, labels } => catalog.set_labels(relation, &labels),
             CatalogChange::CreateSchema(name) => catalog.schemas.push(name),
             CatalogChange::DropSchema(name) => {
                 catalog.schemas.retain(|s| *s != name);

@@ -68,7 +68,7 @@ pub async fn resolve(
     let new = update.iter().map(|e| CompiledExpr::compile(&e.bytes, both.schema_ref())?.evaluate_strict(&both));
     let mut halves = both.columns()[..all.len()].to_vec();
     halves.extend(new.collect::<Result<Vec<_>>>()?);
-    let halves = crate::lengths::fit(&relation, DmlKind::Update, positional(halves, both.num_rows())?)?;
+    let halves = crate::declared_types::fit(&relation, DmlKind::Update, positional(halves, both.num_rows())?)?;
     let (old, new) = (halves.project(&all)?, positional(halves.columns()[all.len()..].to_vec(), both.num_rows())?);
     let updated = from_rows(&relation, DmlKind::Update, halves, returning, cancel)?;
     let new_keys = check_moved_keys(point, table, &keys, &old, &new).await?;

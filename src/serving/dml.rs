@@ -5,9 +5,9 @@
 
 use crate::cancel::Cancel;
 use crate::changes::{Changes, keys_of, row_id_column, weighted};
+use crate::declared_types;
 use crate::engine::Serving;
 use crate::failure::from_datafusion;
-use crate::lengths;
 use crate::locks::MAX_ROWS;
 use crate::lookup::{self, PointRead};
 use crate::numbers::SessionNumbers;
@@ -80,7 +80,7 @@ pub async fn all_rows(serving: &Serving, point: &ReadPoint, request: &DmlRequest
         rows = numbers.fill(rows, numbered).await?;
     }
     let relation = point.relation(request.relation)?.0;
-    Ok((lengths::fit(&relation, request.kind, rows)?, bytes))
+    Ok((declared_types::fit(&relation, request.kind, rows)?, bytes))
 }
 
 async fn computed_rows(serving: &Serving, point: &ReadPoint, request: &DmlRequest<'_>, limit_bytes: usize) -> Result<(RecordBatch, usize)> {
@@ -222,7 +222,7 @@ async fn check_keys_free(point: &ReadPoint, relation: &Relation, rows: &RecordBa
 
 /// The same for new rows that are already there (COPY, REST): `rows` as for [`DmlRequest::rows`].
 pub fn from_given(relation: &Relation, rows: RecordBatch, cancel: &Cancel) -> Result<DmlRows> {
-    from_rows(relation, DmlKind::Insert, lengths::fit(relation, DmlKind::Insert, rows)?, None, cancel)
+    from_rows(relation, DmlKind::Insert, declared_types::fit(relation, DmlKind::Insert, rows)?, None, cancel)
 }
 
 /// The same for rows whose texts have their lengths.

@@ -9,6 +9,7 @@
 pub mod cancel;
 pub mod changes;
 pub mod conflict;
+mod declared_types;
 pub mod dml;
 pub mod engine;
 pub mod failure;
@@ -16,7 +17,6 @@ pub mod feed;
 pub mod held;
 mod interrupt;
 pub mod key_range;
-mod lengths;
 pub mod locks;
 pub mod lookup;
 pub mod numbers;

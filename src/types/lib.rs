@@ -13,6 +13,8 @@ pub mod error;
 pub mod ids;
 pub mod json;
 pub mod key;
+pub mod map;
+pub mod network;
 pub mod origin;
 pub mod sql_types;
 pub mod time_parse;

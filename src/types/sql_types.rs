@@ -2,6 +2,8 @@
 //!
 //! One Arrow type has one SQL name; several SQL names may mean one Arrow type (`text` and `varchar` are both `Utf8`).
 
+use crate::map;
+use crate::network::{CIDR, CIDR_BYTES, INET, INET_BYTES};
 use arrow::datatypes::{DataType, Field, IntervalUnit, TimeUnit};
 use std::sync::Arc;
 
@@ -30,8 +32,12 @@ pub fn timestamptz() -> DataType {
 /// The name that Postgres' `format_type` gives: `bigint`, `character varying`, `timestamp without time zone`, `integer[]`.
 pub fn sql_name(data_type: &DataType) -> String {
     use DataType as T;
+    if let Some([key, value]) = map::parts(data_type) {
+        return format!("map({}, {})", sql_name(key), sql_name(value));
+    }
     match data_type {
         T::Null => "unknown".into(),
+        T::FixedSizeBinary(INET_BYTES | CIDR_BYTES) => pg_type(data_type).name.into(),
         T::Boolean => "boolean".into(),
         T::Int8 | T::UInt8 | T::Int16 => "smallint".into(),
         T::UInt16 | T::Int32 => "integer".into(),
@@ -69,6 +75,7 @@ pub fn sql_name(data_type: &DataType) -> String {
 pub fn short_name(data_type: &DataType) -> String {
     use DataType as T;
     match data_type {
+        _ if map::parts(data_type).is_some() => sql_name(data_type),
         T::Boolean => "bool".into(),
         T::Int8 => "int1".into(),
         T::Int16 => "int2".into(),
@@ -100,6 +107,7 @@ pub fn short_name(data_type: &DataType) -> String {
 fn is_list(data_type: &DataType) -> bool {
     use DataType as T;
     matches!(data_type, T::List(_) | T::LargeList(_) | T::ListView(_) | T::LargeListView(_) | T::FixedSizeList(..))
+        && map::parts(data_type).is_none()
 }
 
 fn numeric_name(precision: u8, scale: i8) -> String {
@@ -165,6 +173,8 @@ pub fn parse_name(name: &str) -> Option<DataType> {
         }
         "json" | "jsonb" => plain(JSONB),
         "uuid" => plain(UUID),
+        "inet" => plain(INET),
+        "cidr" => plain(CIDR),
         "bytea" | "bytes" => plain(DataType::Binary),
         "date" => plain(DataType::Date32),
         "time" | "time without time zone" => match unit(&arguments)? {
@@ -252,6 +262,10 @@ pg_types! {
     PG_OID = 26, 1028, 4, "oid";
     /// `json`
     PG_JSON = 114, 199, -1, "json";
+    /// `cidr`
+    PG_CIDR = 650, 651, -1, "cidr";
+    /// `inet`
+    PG_INET = 869, 1041, -1, "inet";
     /// `real`
     PG_FLOAT4 = 700, 1021, 4, "float4";
     /// `double precision`
@@ -299,6 +313,9 @@ pub fn pg_type(data_type: &DataType) -> PgType {
         T::Null => PG_TEXT,
         T::LargeBinary => PG_JSONB,
         T::FixedSizeBinary(16) => PG_UUID,
+        T::FixedSizeBinary(INET_BYTES) => PG_INET,
+        T::FixedSizeBinary(CIDR_BYTES) => PG_CIDR,
+        _ if map::parts(data_type).is_some() => PG_TEXT,
         T::Binary | T::BinaryView | T::FixedSizeBinary(_) => PG_BYTEA,
         T::Date32 | T::Date64 => PG_DATE,
         T::Time32(_) | T::Time64(_) => PG_TIME,

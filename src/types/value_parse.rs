@@ -2,6 +2,8 @@
 //!
 //! The inverse of [`crate::value_text`], and wider: what Postgres reads and people write is read too (`yes`, `1e3`, `2013-1-31 5pm` is not).
 
+use crate::map;
+use crate::network::{self, Network};
 use crate::time_parse::{parse_date, parse_interval, parse_time, parse_timestamp};
 use crate::{Error, Result, SqlState, sql_types};
 use arrow::array::*;
@@ -53,6 +55,10 @@ pub fn parse_column(data_type: &DataType, texts: &[Option<&str>]) -> Result<Arra
             let values = texts.iter().map(|t| t.map(crate::json::parse).transpose()).collect::<Result<Vec<_>>>()?;
             Arc::new(LargeBinaryArray::from_iter(values))
         }
+        _ if network::is_network(data_type) => {
+            let values = texts.iter().map(|t| t.map(|t| Network::parse(t, data_type)).transpose());
+            network::column(values.collect::<Result<_>>()?, data_type)
+        }
         T::FixedSizeBinary(16) => {
             let mut values = FixedSizeBinaryBuilder::with_capacity(texts.len(), 16);
             for text in texts {
@@ -69,6 +75,10 @@ pub fn parse_column(data_type: &DataType, texts: &[Option<&str>]) -> Result<Arra
         }
         T::Time32(_) | T::Time64(_) => cast(&parse_column(&T::Time64(TimeUnit::Microsecond), texts)?, data_type)?,
         T::Timestamp(_, zone) => cast(&parse_column(&T::Timestamp(TimeUnit::Microsecond, zone.clone()), texts)?, data_type)?,
+        T::List(field) if map::parts(data_type).is_some() => {
+            let maps = texts.iter().map(|t| t.map(|t| parse_pairs(data_type, t)).transpose()).collect::<Result<Vec<_>>>()?;
+            map::sorted(gather_lists(field, maps)?.as_list(), false)?
+        }
         T::List(field) => {
             let lists = texts.iter().map(|t| t.map(|t| parse_list(field, t)).transpose()).collect::<Result<Vec<_>>>()?;
             gather_lists(field, lists)?
@@ -172,7 +182,12 @@ pub fn parse_numeric(text: &str) -> Result<i256> {
 
 /// Rounds half away from zero to the scale, as Postgres does.
 fn parse_decimal<T: Mantissa>(text: &str, precision: u8, scale: i8) -> Result<T> {
-    let wrong = || invalid(&sql_types::NUMERIC, text);
+    let wrong = || match text.trim().trim_start_matches(['+', '-']).to_lowercase().as_str() {
+        "nan" | "inf" | "infinity" => {
+            invalid(&sql_types::NUMERIC, text).with_hint("NaN and infinity are not supported in numeric. Use double precision.")
+        }
+        _ => invalid(&sql_types::NUMERIC, text),
+    };
     let overflow = || {
         Error::user(SqlState::NUMERIC_OUT_OF_RANGE, "numeric field overflow").with_detail(format!(
             "A field with precision {precision}, scale {scale} must round to an absolute value less than 10^{}.",
@@ -284,10 +299,22 @@ fn gather_lists(field: &FieldRef, lists: Vec<Option<ArrayRef>>) -> Result<ArrayR
 /// `{1,NULL,"a b",{2}}`: the elements as an array.
 fn parse_list(field: &FieldRef, text: &str) -> Result<ArrayRef> {
     let wrong = || Error::user(SqlState::INVALID_TEXT, format!("malformed array literal: \"{text}\""));
+    if text.starts_with('[') && text.contains("]={") {
+        return Err(wrong().with_hint("Explicit array bounds are not supported."));
+    }
     let inner = text.trim().strip_prefix('{').and_then(|t| t.strip_suffix('}')).ok_or_else(wrong)?;
     let elements = split_elements(inner, '{', '}', true).ok_or_else(wrong)?;
     let texts: Vec<Option<&str>> = elements.iter().map(|e| e.as_deref()).collect();
     parse_column(field.data_type(), &texts)
+}
+
+/// `{a:1,"b c":NULL}`.
+fn parse_pairs(data_type: &DataType, text: &str) -> Result<ArrayRef> {
+    let items = map::alternating(text.trim()).and_then(|all| split_elements(all.strip_prefix('{')?.strip_suffix('}')?, '{', '}', true));
+    let (items, [key, value]) =
+        items.filter(|items| items.len() % 2 == 0).zip(map::parts(data_type)).ok_or_else(|| invalid(data_type, text))?;
+    let part = |of: &DataType, at: usize| parse_column(of, &items.chunks(2).map(|pair| pair[at].as_deref()).collect::<Vec<_>>());
+    Ok(Arc::new(StructArray::try_new(map::fields(key.clone(), value.clone()), vec![part(key, 0)?, part(value, 1)?], None)?))
 }
 
 fn parse_structs(fields: &Fields, texts: &[Option<&str>]) -> Result<ArrayRef> {
@@ -326,7 +353,7 @@ fn split_elements(text: &str, open: char, close: char, null_word: bool) -> Optio
         if std::mem::take(quoted) {
             return Some(Some(value));
         }
-        let value = value.trim_matches(is_blank).to_owned();
+        let value = if null_word { value.trim_matches(is_blank).to_owned() } else { value };
         match (null_word, value.is_empty()) {
             (true, true) => None,
             (true, false) if value.eq_ignore_ascii_case("null") => Some(None),

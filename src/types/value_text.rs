@@ -3,6 +3,7 @@
 //! [`TextColumn`] resolves a column's type once; each value is then appended without allocating. [`crate::value_parse`] reads the
 //! text back.
 
+use crate::network::{CIDR_BYTES, INET_BYTES, Network};
 use crate::time_zone::{Zone, offset_text};
 use arrow::array::*;
 use arrow::datatypes::*;
@@ -48,6 +49,10 @@ pub enum TextColumn<'a> {
     Duration(IntColumn<'a>, i64),
     /// `{1,2,NULL}`.
     List(&'a ListArray, Box<TextColumn<'a>>),
+    /// `{a:1,b:2}`: the keys and the values.
+    Map(&'a ListArray, Vec<TextColumn<'a>>),
+    /// `10.0.0.0/8`.
+    Network(&'a FixedSizeBinaryArray),
     /// `(1,a,)`.
     Struct(&'a StructArray, Vec<TextColumn<'a>>),
     /// Types that SQL has no text for: Arrow's.
@@ -175,6 +180,7 @@ impl<'a> TextColumn<'a> {
             T::Binary => TextColumn::Bytes(BytesColumn::Binary(column.as_binary())),
             T::LargeBinary => TextColumn::Json(column.as_binary()),
             T::BinaryView => TextColumn::Bytes(BytesColumn::View(column.as_binary_view())),
+            T::FixedSizeBinary(INET_BYTES | CIDR_BYTES) => TextColumn::Network(column.as_fixed_size_binary()),
             T::FixedSizeBinary(16) => TextColumn::Uuid(column.as_fixed_size_binary()),
             T::FixedSizeBinary(_) => TextColumn::Bytes(BytesColumn::Fixed(column.as_fixed_size_binary())),
             T::Date32 => TextColumn::Date(ints!(I32, Date32Type), 1),
@@ -193,6 +199,10 @@ impl<'a> TextColumn<'a> {
                 unit_nanos(*unit),
             ),
             T::Interval(IntervalUnit::MonthDayNano) => TextColumn::Interval(column.as_primitive()),
+            list if crate::map::parts(list).is_some() => {
+                let maps = column.as_list::<i32>();
+                TextColumn::Map(maps, maps.values().as_struct().columns().iter().map(|part| TextColumn::new(part.as_ref())).collect())
+            }
             T::List(_) => {
                 let list = column.as_list::<i32>();
                 TextColumn::List(list, Box::new(TextColumn::new(list.values().as_ref())))
@@ -246,6 +256,8 @@ impl<'a> TextColumn<'a> {
             }
             TextColumn::Duration(a, nanos) => write_interval(0, 0, i128::from(a.get_i64(row)) * i128::from(*nanos), out),
             TextColumn::List(a, element) => write_list(a, element, row, out),
+            TextColumn::Map(a, parts) => write_map(a, parts, row, out),
+            TextColumn::Network(a) => out.extend(Network::decode(a.value(row)).text(a.value_length() == CIDR_BYTES).bytes()),
             TextColumn::Struct(a, fields) => write_struct(a, fields, row, out),
             TextColumn::Other(a) => match arrow::util::display::array_value_to_string(*a, row) {
                 Ok(text) => out.extend_from_slice(text.as_bytes()),
@@ -459,19 +471,35 @@ fn write_list(list: &ListArray, element: &TextColumn<'_>, row: usize, out: &mut 
         if i > 0 {
             out.push(b',');
         }
-        if list.values().is_null(at) {
-            out.extend_from_slice(b"NULL");
-            continue;
-        }
-        let start = out.len();
-        element.write(at, out);
-        let special = |b: &u8| matches!(b, b'{' | b'}' | b',' | b'"' | b'\\' | 0x0b) || b.is_ascii_whitespace();
-        let text = &out[start..];
-        if !matches!(element, TextColumn::List(..)) && (text.is_empty() || text.eq_ignore_ascii_case(b"null") || text.iter().any(special)) {
-            quote(out, start, b'\\');
-        }
+        write_element(list.values(), element, at, b',', out);
     }
     out.push(b'}');
+}
+
+fn write_map(maps: &ListArray, parts: &[TextColumn<'_>], row: usize, out: &mut Vec<u8>) {
+    let (offsets, pairs) = (maps.value_offsets(), maps.values().as_struct());
+    out.push(b'{');
+    for at in offsets[row]..offsets[row + 1] {
+        out.extend((at > offsets[row]).then_some(b','));
+        write_element(pairs.column(0), &parts[0], at as usize, b':', out);
+        out.push(b':');
+        write_element(pairs.column(1), &parts[1], at as usize, b',', out);
+    }
+    out.push(b'}');
+}
+
+/// An element of an array or map, in quotes if it could be misread. `delimiter` follows it.
+fn write_element(values: &ArrayRef, element: &TextColumn<'_>, at: usize, delimiter: u8, out: &mut Vec<u8>) {
+    if values.is_null(at) {
+        return out.extend_from_slice(b"NULL");
+    }
+    let start = out.len();
+    element.write(at, out);
+    let special = |b: &u8| matches!(b, b'{' | b'}' | b',' | b'"' | b'\\' | 0x0b) || b.is_ascii_whitespace() || *b == delimiter;
+    let text = &out[start..];
+    if !matches!(element, TextColumn::List(..)) && (text.is_empty() || text.eq_ignore_ascii_case(b"null") || text.iter().any(special)) {
+        quote(out, start, b'\\');
+    }
 }
 
 fn write_struct(array: &StructArray, fields: &[TextColumn<'_>], row: usize, out: &mut Vec<u8>) {

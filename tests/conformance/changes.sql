@@ -11,3 +11,7 @@ DELETE FROM dept WHERE id = 2;
 DELETE FROM emp WHERE id IN (3, 8);
 DELETE FROM ev WHERE id IN (1, 7);
 DELETE FROM bag WHERE a = 1 OR b IS NULL;
+
+INSERT INTO box_log VALUES (6, 'mid', '{mid,high}', '(Riga,1,mid)', '192.168.1.9/24', '192.168.0.0/16', '2024-03-01 00:00:00.5');
+UPDATE box_log SET risk = 'high', site.floor = 7, ip = ip + 1 WHERE id = 2;
+DELETE FROM box_log WHERE id = 1;

@@ -17,3 +17,7 @@ INSERT INTO ev VALUES
   (6, 3, 'put', 3, 7, 2, '2024-04-02 12:00', '2024-12-31 23:59:59Z', '12:00', '-1 day', '{"a": 3.5, "l": [2, 2]}', '{1,2}', '\x01', 'ffffffff-0000-0000-0000-000000000000'),
   (7, NULL, 'del', 9, 7, 2, '2025-01-01 00:00', '2025-01-01 00:00Z', '12:00', '10 minutes', '{"l": [9]}', '{1,2}', '\x7f', NULL);
 INSERT INTO bag VALUES (1, 'x'), (1, 'x'), (2, 'y'), (2, NULL), (NULL, 'z'), (NULL, NULL);
+CREATE TYPE level AS ENUM ('low', 'mid', 'high');
+CREATE TYPE site AS (city varchar(6), floor int, risk level);
+CREATE TABLE box_log (id int PRIMARY KEY, risk level DEFAULT 'mid', seen level[], site site, ip inet, net cidr, at timestamp(0));
+INSERT INTO box_log VALUES (1, 'high', '{high,low}', ROW('Bern', 2, 'high'), '10.1.2.3', '10.1.0.0/16', '2024-01-01 10:00:00.6'), (2, 'low', '{low}', '(Bern,2,low)', '10.1.2.3/8', '10/8', '2024-01-01 10:00:00.4'), (3, 'mid', '{}', ('A b', NULL, NULL), '2001:db8::1/64', '2001:db8::/32', NULL), (4, NULL, NULL, NULL, NULL, NULL, NULL), (5, 'low', '{mid,NULL}', '(,,)', '9.255.0.1', '192.168.1', '2024-02-01');

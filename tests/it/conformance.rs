@@ -9,6 +9,7 @@ use crate::postgres::Postgres;
 use eddyline_expr::rules;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use tokio_postgres::types::Kind;
 use tokio_postgres::{Client, SimpleQueryMessage};
 
 const TABLES: &str = include_str!("../conformance/tables.sql");
@@ -81,6 +82,8 @@ async fn result(client: &Client, sql: &str, keeps_order: bool) -> Result<String,
     let types = statement.columns().iter().map(|column| match column.type_().name() {
         "varchar" | "bpchar" | "name" | "regtype" | "regclass" => "text",
         "json" => "jsonb",
+        _ if matches!(column.type_().kind(), Kind::Composite(_)) => "record",
+        _ if matches!(column.type_().kind(), Kind::Enum(_)) => "text",
         other => other,
     });
     let (types, mut rows): (Vec<_>, Vec<String>) = (types.collect(), Vec::new());
@@ -151,7 +154,7 @@ async fn statements_give_the_answers_of_postgres() {
         let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
         for case in cases(&file) {
             let (given, message) = answer(&client, &case).await;
-            let leaks = ["DataFusion", "Utf8", "Int32", "Int64", "Float64", "Decimal1", "Decimal2", "\u{1}"]
+            let leaks = ["DataFusion", "arrow_", "Utf8", "Int32", "Int64", "Float64", "Decimal1", "Decimal2", "\u{1}"]
                 .iter()
                 .any(|word| message.contains(word));
             let outcome = match given.as_str() {

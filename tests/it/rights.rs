@@ -34,7 +34,8 @@ fn after(kind: RelationKind) -> Option<RelationKind> {
         RelationKind::Sequence => Some(RelationKind::Function),
         RelationKind::Function => Some(RelationKind::Index),
         RelationKind::Index => Some(RelationKind::Subscription),
-        RelationKind::Subscription => None,
+        RelationKind::Subscription => Some(RelationKind::Type),
+        RelationKind::Type => None,
     }
 }
 
@@ -119,6 +120,9 @@ fn of_relation(kind: RelationKind) -> Row {
             ],
         ),
         RelationKind::Index => ("INDEX s.i", vec![("COMMENT ON INDEX s.i IS NULL", Owner), ("ALTER INDEX s.i OWNER TO olga", Owner)]),
+        RelationKind::Type => {
+            ("TYPE s.mood", vec![("ALTER TYPE s.mood ADD VALUE IF NOT EXISTS 'glad'", Owner), ("ALTER TYPE s.mood OWNER TO olga", Owner)])
+        }
         RelationKind::Subscription => (
             "SUBSCRIPTION s.feed",
             vec![("COMMENT ON SUBSCRIPTION s.feed IS NULL", Owner), ("ALTER SUBSCRIPTION s.feed OWNER TO olga", Owner)],
@@ -226,6 +230,7 @@ async fn set_up(server: &Server) -> Client {
         "CREATE MATERIALIZED VIEW s.over_src AS SELECT k FROM s.src",
         "CREATE SINK s.snk FROM s.t WITH (connector = 'blackhole')",
         "CREATE SEQUENCE s.sq",
+        "CREATE TYPE s.mood AS ENUM ('sad')",
         "CREATE SUBSCRIPTION s.feed FROM s.t",
         "CREATE FUNCTION s.f(a INT) RETURNS INT LANGUAGE SQL AS 'SELECT a + 1'",
         "CREATE VIEW s.over_f AS SELECT s.f(k) AS g FROM s.t",

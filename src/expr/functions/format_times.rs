@@ -273,7 +273,7 @@ fn field(f: &Fields, name: &str, plain: bool) -> Result<Cow<'static, str>> {
             None => number((f.year * 12 + f.month) * 30 + f.day, 3),
         },
         "IDDD" => number(f.iso().2, 3),
-        "DD" => number(f.day, 2),
+        "DD" => number(f.day, if f.day < 0 { 1 } else { 2 }),
         "D" => number(f.weekday() % 7 + 1, 1),
         "ID" => number(f.weekday(), 1),
         "WW" => number((f.date.unwrap_or(0) - Fields::first_day(f.year)) / 7 + 1, 2),

@@ -56,6 +56,13 @@ fn write(column: &TextColumn<'_>, array: &dyn Array, row: usize, out: &mut Vec<u
             }
             elements.write(out)?;
         }
+        TextColumn::Map(maps, parts) => {
+            let mut object = ObjectBuilder::default();
+            for at in maps.value_offsets()[row] as usize..maps.value_offsets()[row + 1] as usize {
+                write(&parts[1], maps.values().as_struct().column(1), at, object.value(parts[0].text(at)))?;
+            }
+            object.write(out)?;
+        }
         TextColumn::Struct(parts, fields) => {
             let mut object = ObjectBuilder::default();
             for ((field, part), name) in fields.iter().zip(parts.columns()).zip(parts.column_names()) {
@@ -83,6 +90,18 @@ fn invalid(message: impl Into<String>) -> Error {
 
 fn strings(list: &ArrayRef) -> impl Iterator<Item = Option<&str>> {
     list.as_string::<i32>().iter()
+}
+
+/// An array filled with nulls up to the subscript that is about to be assigned.
+fn padded(json: Json<'_>, path: &ArrayRef) -> Result<Vec<u8>> {
+    let index = strings(path).next().flatten().and_then(|step| step.parse::<usize>().ok());
+    let Some(index) = index.filter(|index| json.kind() == json::Kind::Array && *index > json.len()) else { return Ok(json.0.to_vec()) };
+    if index > super::containers::MAX_ELEMENTS {
+        return Err(super::containers::too_large());
+    }
+    let mut array = ArrayBuilder::default();
+    json.elements().chain(std::iter::repeat(json::NULL)).take(index).for_each(|element| array.push(element));
+    array.finish()
 }
 
 fn at_path<'a>(json: Json<'a>, path: &ArrayRef) -> Option<Json<'a>> {
@@ -435,6 +454,7 @@ pub(super) fn all() -> Vec<Overload> {
             without_nulls(json, &mut out)?;
             out
         }
+        "eddy_jsonb_padded"(json: Jsonb, path: TextList) -> Jsonb { padded(json, &path) }
         "jsonb_set"(json: Jsonb, path: TextList, value: Jsonb) -> Jsonb { changed(json, &path, Change::Set { value, create: true }) }
         "jsonb_set"(json: Jsonb, path: TextList, value: Jsonb, create: Bool) -> Jsonb { changed(json, &path, Change::Set { value, create }) }
         "jsonb_insert"(json: Jsonb, path: TextList, value: Jsonb) -> Jsonb { changed(json, &path, Change::Insert { value, after: false }) }

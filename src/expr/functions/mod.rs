@@ -13,12 +13,15 @@ mod bits;
 mod bytes;
 mod containers;
 mod dates;
+pub mod enums;
 mod finalizers;
 mod format_numbers;
 mod format_times;
 mod json;
 mod jsonpath;
+mod maps;
 mod math;
+mod networks;
 mod numerics;
 mod regexes;
 mod series;
@@ -115,7 +118,8 @@ pub fn chapters() -> Vec<(&'static str, Vec<Overload>)> {
         ("Formatting", [format_times::all(), format_numbers::all()].concat()),
         ("Dates and times", dates::all()),
         ("JSON", [json::all(), jsonpath::all()].concat()),
-        ("Arrays", [arrays::all(), containers::all(), finalizers::all(), series::all()].concat()),
+        ("Arrays", [arrays::all(), containers::all(), finalizers::all(), series::all(), maps::all(), enums::all()].concat()),
+        ("Network addresses", networks::all()),
     ]
 }
 
@@ -144,7 +148,7 @@ pub fn resolve_call<'f>(function: &'f ScalarUDF, args: &[DataType]) -> Option<Re
 }
 
 /// Applies a function of the registry to columns.
-fn evaluate(name: &str, args: Vec<ArrayRef>) -> Result<ArrayRef> {
+pub fn evaluate(name: &str, args: Vec<ArrayRef>) -> Result<ArrayRef> {
     let function = BY_NAME.get(name).and_then(|function| function.inner().downcast_ref::<Function>());
     let rows = args.first().map_or(0, |first| first.len());
     let args: Vec<ColumnarValue> = args.into_iter().map(ColumnarValue::Array).collect();
@@ -263,7 +267,7 @@ pub fn type_name(of: &DataType) -> String {
         return "record".into();
     }
     let name = pg_types::name(of);
-    match name.split_once('(') {
+    match name.split_once('(').filter(|(base, _)| *base != "map") {
         // `timestamp(3) with time zone`.
         Some((base, rest)) => format!("{base}{}", rest.split_once(')').map_or("", |(_, after)| after)),
         None => name,

@@ -3,6 +3,7 @@
 use crate::operators::types::common_type;
 use crate::pg_types::{NUMERIC, TIMESTAMP, timestamptz};
 use arrow::datatypes::{DataType, Field, Fields, IntervalUnit, TimeUnit};
+use eddyline_types::network::{CIDR, INET};
 use eddyline_types::sql_types::{JSONB, UUID};
 use std::sync::Arc;
 
@@ -28,6 +29,8 @@ pub enum Type {
     Timestamptz,
     Interval,
     Uuid,
+    Inet,
+    Cidr,
     Jsonb,
     List(&'static Type),
     /// An array of the same elements as the call's other arguments of such types.
@@ -48,6 +51,7 @@ pub(crate) enum Category {
     String,
     Time,
     Span,
+    Network,
     Array,
     Other,
 }
@@ -71,6 +75,8 @@ impl Type {
             DataType::Timestamp(_, None) => Type::Timestamp,
             DataType::Timestamp(_, Some(_)) => Type::Timestamptz,
             DataType::Interval(_) | DataType::Duration(_) => Type::Interval,
+            t if *t == INET => Type::Inet,
+            t if *t == CIDR => Type::Cidr,
             t if *t == UUID => Type::Uuid,
             t if *t == JSONB => Type::Jsonb,
             _ => return None,
@@ -95,6 +101,8 @@ impl Type {
             Type::Timestamptz => timestamptz(),
             Type::Interval => DataType::Interval(IntervalUnit::MonthDayNano),
             Type::Uuid => UUID,
+            Type::Inet => INET,
+            Type::Cidr => CIDR,
             Type::Jsonb => JSONB,
             Type::List(element) => list_of(element.arrow()),
             Type::AnyArray | Type::AnyElement | Type::AnyNonArray | Type::Any => DataType::Null,
@@ -119,13 +127,14 @@ impl Type {
             Type::Text => Category::String,
             Type::Date | Type::Time | Type::Timestamp | Type::Timestamptz => Category::Time,
             Type::Interval => Category::Span,
+            Type::Inet | Type::Cidr => Category::Network,
             Type::List(_) | Type::AnyArray => Category::Array,
             Type::Bytea | Type::Uuid | Type::Jsonb | Type::AnyElement | Type::AnyNonArray | Type::Any => Category::Other,
         }
     }
 
     pub(crate) fn is_preferred(self) -> bool {
-        matches!(self, Type::Bool | Type::Float8 | Type::Text | Type::Timestamptz | Type::Interval)
+        matches!(self, Type::Bool | Type::Float8 | Type::Text | Type::Timestamptz | Type::Interval | Type::Inet)
     }
 
     /// Whether a value is taken without a cast in the statement.
@@ -133,7 +142,7 @@ impl Type {
         use Type as T;
         match self {
             T::Any | T::AnyElement => return true,
-            T::AnyArray => return matches!(from, DataType::List(_)),
+            T::AnyArray => return matches!(from, DataType::List(_)) && eddyline_types::map::parts(from).is_none(),
             T::AnyNonArray => return !matches!(from, DataType::List(_)),
             T::List(element) => return matches!(from, DataType::List(f) if element.takes(f.data_type())),
             _ => {}
@@ -151,6 +160,7 @@ impl Type {
                 T::Float4 => self == T::Float8,
                 T::Date => matches!(self, T::Timestamp | T::Timestamptz),
                 T::Timestamp => self == T::Timestamptz,
+                T::Cidr => self == T::Inet,
                 T::Time => self == T::Interval,
                 _ => false,
             }

@@ -290,6 +290,8 @@ fn vectorised(op: Arithmetic, left: &Operand, right: &Operand, result: &DataType
         Arithmetic::Modulo => kernels::rem(l.as_ref(), r.as_ref()),
         Arithmetic::Power => Err(ArrowError::NotYetImplemented("power of this type".into())),
     }?;
+    refuse_float_overflow::<Float32Type>(left, right, &array)?;
+    refuse_float_overflow::<Float64Type>(left, right, &array)?;
     if *result == DataType::Float64 && matches!(op, Arithmetic::Multiply | Arithmetic::Divide | Arithmetic::Modulo) {
         // There is no negative zero.
         let values = array.as_primitive::<Float64Type>().clone();
@@ -331,6 +333,23 @@ fn zip<L: ArrowPrimitiveType, R: ArrowPrimitiveType, O: ArrowPrimitiveType>(
         if l.is_null(i) || r.is_null(j) { Ok(None) } else { f(l.value(i), r.value(j)).map(Some) }
     });
     values.collect()
+}
+
+/// Finite operands must not give an infinite result.
+fn refuse_float_overflow<T>(left: &Operand, right: &Operand, result: &ArrayRef) -> Result<(), ArrowError>
+where
+    T: arrow::datatypes::ArrowPrimitiveType<Native: Into<f64>>,
+{
+    let is_infinite = |value: T::Native| value.into().is_infinite();
+    // Without an early exit, the scan is vectorized.
+    let suspect = result.as_primitive_opt::<T>().filter(|all| all.values().iter().fold(false, |any, value| any | is_infinite(*value)));
+    let was_finite =
+        |side: &Operand, row: usize| !is_infinite(side.array.as_primitive::<T>().value(if side.is_constant { 0 } else { row }));
+    let mut rows = suspect.into_iter().flatten().enumerate();
+    if rows.any(|(row, value)| value.is_some_and(is_infinite) && was_finite(left, row) && was_finite(right, row)) {
+        return Err(ArrowError::ArithmeticOverflow("The result overflows a floating-point number.".into()));
+    }
+    Ok(())
 }
 
 /// Arrow checks integer divisors only. A NULL dividend saves its row, as in Postgres.

@@ -3,6 +3,7 @@
 use super::Arithmetic;
 use crate::pg_types::{NUMERIC, TIMESTAMP};
 use arrow::datatypes::{DataType, IntervalUnit, TimeUnit};
+use eddyline_types::{map, network};
 
 const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
 const TIME: DataType = DataType::Time64(TimeUnit::Microsecond);
@@ -77,7 +78,8 @@ pub fn common_type(left: &DataType, right: &DataType) -> Option<DataType> {
         (T::Timestamp(unit, l), T::Timestamp(_, r)) => T::Timestamp(*unit, l.clone().or(r.clone())),
         (T::Utf8 | T::LargeUtf8 | T::Utf8View, T::Utf8 | T::LargeUtf8 | T::Utf8View) => T::Utf8,
         (T::Binary | T::BinaryView, T::Binary | T::BinaryView) => T::Binary,
-        (T::List(l), T::List(r)) => {
+        (l, r) if network::is_network(l) && network::is_network(r) => network::INET,
+        (T::List(l), T::List(r)) if map::parts(left).is_some() == map::parts(right).is_some() => {
             let element = common_type(l.data_type(), r.data_type())?;
             T::List(std::sync::Arc::new(arrow::datatypes::Field::new_list_field(element, true)))
         }

@@ -69,6 +69,9 @@ impl Folded {
             }
             (Fold::Min(_), Some(Number::Int(a)), Number::Int(b)) => Number::Int(a.min(b)),
             (Fold::Max(_), Some(Number::Int(a)), Number::Int(b)) => Number::Int(a.max(b)),
+            // NaN is the greatest value.
+            (Fold::Min(_), Some(Number::Float(a)), Number::Float(b)) => Number::Float(a.min(b)),
+            (Fold::Max(_), Some(Number::Float(a)), Number::Float(b)) => Number::Float(if a.is_nan() || a > b { a } else { b }),
             (_, _, value) => value,
         });
     }

@@ -244,11 +244,7 @@ fn about_relations(origin: &Origin) -> Vec<ScalarUDF> {
         let column = relation.columns.iter().filter(|c| !c.hidden).nth(position)?;
         postgres::default_of(column).cloned().and_then(text)
     }));
-    all.push(function("to_regtype", DataType::Int32, |row| {
-        let name = string(row.first())?.replace('"', "");
-        let of = eddyline_types::sql_types::parse_name(name.trim_start_matches("pg_catalog."))?;
-        Some(ScalarValue::Int32(Some(eddyline_types::sql_types::oid(&of) as i32)))
-    }));
+    all.extend(super::types::functions(origin));
     // Functions are known by their names.
     all.push(function("to_regproc", DataType::Utf8, |row| text(string(row.first())?.trim_start_matches("pg_catalog.").to_owned())));
     let view = origin.view.clone();
@@ -376,10 +372,18 @@ pub(crate) fn of_session(facts: &SessionFacts<'_>, origin: &Origin) -> Vec<Scala
         value.and_then(text)
     }));
     let settings = facts.settings.clone();
-    all.push(function("current_setting", DataType::Utf8, move |row| {
-        let name = string(row.first())?.to_lowercase();
-        settings.get(&name).cloned().and_then(text)
+    all.push(fallible("current_setting", DataType::Utf8, move |row| {
+        let Some(name) = string(row.first()) else { return Ok(None) };
+        let is_optional = matches!(row.get(1).map(|flag| flag.cast_to(&DataType::Boolean)), Some(Ok(ScalarValue::Boolean(Some(true)))));
+        match settings.get(&name.to_lowercase()) {
+            // Tools ask for server settings that PostgreSQL has and Eddyline lacks; those are NULL.
+            None if name.contains('.') && !is_optional => {
+                Err(Error::user(SqlState::UNDEFINED_OBJECT, format!("unrecognized configuration parameter \"{name}\"")))
+            }
+            found => Ok(found.and_then(text)),
+        }
     }));
+    all.push(function("pg_client_encoding", DataType::Utf8, |_| text("UTF8")));
     all
 }
 

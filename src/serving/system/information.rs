@@ -40,7 +40,12 @@ fn visible(catalog: &Catalog) -> impl Iterator<Item = &Arc<Relation>> {
         catalog.is_visible(r.id)
             && !matches!(
                 r.kind,
-                RelationKind::Sink | RelationKind::Sequence | RelationKind::Function | RelationKind::Index | RelationKind::Subscription
+                RelationKind::Sink
+                    | RelationKind::Sequence
+                    | RelationKind::Function
+                    | RelationKind::Index
+                    | RelationKind::Subscription
+                    | RelationKind::Type
             )
     })
 }
@@ -61,7 +66,12 @@ fn tables(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
             RelationKind::View => "VIEW",
             RelationKind::MaterializedView => "MATERIALIZED VIEW",
             RelationKind::Source => "FOREIGN",
-            RelationKind::Sink | RelationKind::Sequence | RelationKind::Function | RelationKind::Index | RelationKind::Subscription => {
+            RelationKind::Sink
+            | RelationKind::Sequence
+            | RelationKind::Function
+            | RelationKind::Index
+            | RelationKind::Subscription
+            | RelationKind::Type => {
                 continue;
             }
         };
@@ -125,10 +135,13 @@ fn column_rows(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
                 DataType::Float64 => (Some(53), None),
                 _ => (None, None),
             };
-            let full = eddyline_expr::pg_types::name(&column.data_type);
+            let user_type = super::types::of_column(catalog, column);
+            let full = column.type_name();
+            let digits = column.declared.as_ref().and_then(|of| of.precision).map_or(6, i32::from);
             let name = match column.length {
                 Some(length) => length.type_name(),
                 None if full.ends_with("[]") => "ARRAY",
+                None if user_type.is_some() => "USER-DEFINED",
                 None => full.split('(').next().unwrap_or(&full),
             };
             let identity = column.identity.map(|i| if i == Identity::Always { "ALWAYS" } else { "BY DEFAULT" }.to_owned());
@@ -144,10 +157,13 @@ fn column_rows(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
                 ("character_maximum_length", ScalarValue::Int32(column.length.map(|l| l.chars as i32))),
                 ("numeric_precision", ScalarValue::Int32(precision)),
                 ("numeric_scale", ScalarValue::Int32(scale)),
-                ("datetime_precision", ScalarValue::Int32(column.data_type.is_temporal().then_some(6))),
+                ("datetime_precision", ScalarValue::Int32(column.data_type.is_temporal().then_some(digits))),
                 ("udt_catalog", text(DATABASE)),
-                ("udt_schema", text("pg_catalog")),
-                ("udt_name", text(short_name(&full))),
+                ("udt_schema", text(user_type.map_or("pg_catalog", |of| &of.schema_name))),
+                (
+                    "udt_name",
+                    user_type.map_or(text(short_name(&full)), |of| text(if name == "ARRAY" { "_" } else { "" }.to_owned() + &of.name)),
+                ),
                 ("is_generated", text(if column.generated.is_some() { "ALWAYS" } else { "NEVER" })),
                 ("generation_expression", maybe_text(column.generated.clone())),
                 ("is_updatable", yes_no(relation.kind == RelationKind::Table)),

@@ -15,6 +15,7 @@ mod sequences;
 mod shapes;
 pub mod state;
 pub mod table;
+mod types;
 
 pub use datafusion::catalog::TableFunction;
 pub use datafusion::logical_expr::{ScalarUDF, TableSource};
@@ -114,7 +115,11 @@ impl SystemSchemas {
                 postgres::table(origin, name).or_else(|| match stock {
                     Some(stock) => {
                         let table = shapes::complete(name, stock.try_into_table_provider().ok()?);
-                        if name == "pg_proc" { table.and_then(|t| routines::with_users(origin, t)).ok() } else { table.ok() }
+                        match name {
+                            "pg_proc" => routines::with_users(origin, table.ok()?, routines::routines).ok(),
+                            "pg_type" => routines::with_users(origin, table.ok()?, types::rows).ok(),
+                            _ => table.ok(),
+                        }
                     }
                     // There is nothing of what it lists.
                     None => Some(table::LazyTable::provider(shapes::schema(name)?, |_| Ok(()))),

@@ -178,17 +178,22 @@ fn relkind(kind: RelationKind) -> &'static str {
         RelationKind::Function => "p",
         RelationKind::Index => "i",
         RelationKind::Subscription => "u",
+        RelationKind::Type => "c",
     }
 }
 
-/// What psql and drivers may see as relations: everything but those that are being created, functions and subscriptions.
+/// What psql and drivers may see as relations: everything but those that are being created, functions, subscriptions and enum types.
 pub(super) fn visible(catalog: &Catalog) -> impl Iterator<Item = &Arc<Relation>> {
     let is_shown = |kind| !matches!(kind, RelationKind::Function | RelationKind::Subscription);
-    catalog.relations.values().filter(move |r| catalog.is_visible(r.id) && is_shown(r.kind))
+    catalog
+        .relations
+        .values()
+        .filter(move |r| catalog.is_visible(r.id) && is_shown(r.kind) && (r.kind != RelationKind::Type || catalog.labels(r.id).is_none()))
 }
 
 pub(super) fn shown(relation: &Relation) -> impl Iterator<Item = (usize, &ColumnDef)> {
-    relation.columns.iter().enumerate().filter(|(_, c)| !c.hidden)
+    let composite = relation.columns.first().filter(|_| relation.kind == RelationKind::Type).and_then(|whole| whole.declared.as_ref());
+    composite.map_or(&relation.columns, |of| &of.fields).iter().enumerate().filter(|(_, c)| !c.hidden)
 }
 
 /// A table by its name.
@@ -223,6 +228,7 @@ pub(crate) fn table(origin: &Origin, name: &str) -> Option<Arc<dyn TableProvider
         "pg_default_acl" => from_catalog(stock?, later),
         // Those of datafusion-pg-catalog tell of views and tables that are not here.
         "pg_shdepend" | "pg_init_privs" => LazyTable::provider(stock?, |_| Ok(())),
+        "pg_enum" => from_catalog(stock?, super::types::labels),
         "pg_rewrite" => from_catalog(stock?, belongings::rules),
         "pg_depend" => from_catalog(stock?, belongings::dependencies),
         "pg_description" => from_catalog(stock?, belongings::descriptions),
@@ -337,7 +343,7 @@ fn attributes(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
         for (number, (position, column)) in shown(relation).enumerate() {
             let (type_oid, length) = match column.length {
                 Some(limited) => (if limited.blanks_ignored { 1042 } else { 1043 }, -1),
-                None => type_oid(&column.data_type),
+                None => super::types::oid_of_column(catalog, column).map_or_else(|| type_oid(&column.data_type), |oid| (oid, -1)),
             };
             let modifier = column.length.map_or_else(|| sql_types::type_modifier(&column.data_type), |l| l.chars as i32 + 4);
             let is_text = matches!(type_oid, 25 | 1042 | 1043);
@@ -349,7 +355,7 @@ fn attributes(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
                 ("attlen", int(length)),
                 ("attnum", int(number as i32 + 1)),
                 ("attcacheoff", int(-1)),
-                ("atttypmod", int(modifier)),
+                ("atttypmod", int(column.declared.as_ref().and_then(|of| of.precision).map_or(modifier, i32::from))),
                 ("attndims", int(i32::from(matches!(column.data_type, DataType::List(_))))),
                 ("attbyval", flag(length > 0)),
                 ("attalign", text("i")),

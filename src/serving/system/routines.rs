@@ -19,12 +19,16 @@ use std::sync::Arc;
 const SQL: i32 = 14;
 const RECORD: u32 = 2249;
 
-/// `pg_proc` with the functions of users.
-pub(super) fn with_users(origin: &Origin, stock: Arc<dyn TableProvider>) -> DfResult<Arc<dyn TableProvider>> {
+/// `pg_proc` or `pg_type` with the objects of users.
+pub(super) fn with_users(
+    origin: &Origin,
+    stock: Arc<dyn TableProvider>,
+    make: fn(&Catalog, &mut Rows) -> Result<()>,
+) -> DfResult<Arc<dyn TableProvider>> {
     let view = origin.view.clone();
-    let own = LazyTable::provider(stock.schema(), move |rows| routines(&view.catalog(), rows));
-    let own = LogicalPlanBuilder::scan("pg_proc", provider_as_source(own), None)?.build()?;
-    let plan = LogicalPlanBuilder::scan("pg_proc", provider_as_source(stock), None)?.union(own)?.build()?;
+    let own = LazyTable::provider(stock.schema(), move |rows| make(&view.catalog(), rows));
+    let own = LogicalPlanBuilder::scan("objects", provider_as_source(own), None)?.build()?;
+    let plan = LogicalPlanBuilder::scan("objects", provider_as_source(stock), None)?.union(own)?.build()?;
     Ok(Arc::new(ViewTable::new(plan, None)))
 }
 
@@ -32,7 +36,7 @@ fn functions(catalog: &Catalog) -> impl Iterator<Item = (&Relation, &Function)> 
     catalog.relations.values().filter_map(|r| Some((r.as_ref(), r.function.as_ref()?)))
 }
 
-fn routines(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
+pub(super) fn routines(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
     let namespaces = postgres::namespaces(catalog);
     for (relation, function) in functions(catalog) {
         let types: Vec<ScalarValue> = function.arguments.iter().map(|a| ScalarValue::UInt32(Some(sql_types::oid(&a.data_type)))).collect();

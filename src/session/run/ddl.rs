@@ -27,6 +27,7 @@ pub(crate) fn noun(kind: RelationKind) -> &'static str {
         RelationKind::Function => "FUNCTION",
         RelationKind::Index => "INDEX",
         RelationKind::Subscription => "SUBSCRIPTION",
+        RelationKind::Type => "TYPE",
     }
 }
 

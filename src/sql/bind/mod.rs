@@ -5,6 +5,7 @@
 //! [`query`] and [`expr`] bind queries and expressions for all statements. [`dml`], [`ddl`] and [`utility`] hold the statements themselves.
 
 mod ddl;
+mod declared;
 mod dml;
 mod expr;
 mod names;
@@ -113,7 +114,7 @@ impl<'a> Binder<'a> {
             Tree::Explain { inner, analyze: true, .. } => analyze::bind_analyze(inner, &self.context),
             Tree::ExplainJob { name } => analyze::bind_analyze_job(self, name),
             Tree::Prepare { name, types, statement } => {
-                let types = types.iter().map(types::arrow_type).collect::<Result<_>>()?;
+                let types = types.iter().map(|of| Ok(self.declared_type("", of)?.data_type)).collect::<Result<_>>()?;
                 Ok(Bound::Prepare { name: name.clone(), types, statement: statement.clone() })
             }
             Tree::Declare { name, query, options } => {

@@ -97,6 +97,7 @@ impl Binder<'_> {
         }
         match relation.kind {
             RelationKind::View => {}
+            RelationKind::Type => return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" is a type", relation.name))),
             RelationKind::Sink => {
                 return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" is a sink: it has no rows to read", relation.name)));
             }

@@ -97,7 +97,14 @@ fn type_name(sql: &sqlparser::ast::DataType) -> String {
         Ok(A::Timestamp(_, None)) => "timestamp".into(),
         Ok(A::Timestamp(_, Some(_))) => "timestamptz".into(),
         Ok(A::Interval(_)) => "interval".into(),
-        _ => sql.to_string().to_lowercase(),
+        _ => match sql {
+            sqlparser::ast::DataType::Array(sqlparser::ast::ArrayElemTypeDef::SquareBracket(element, _)) => type_name(element),
+            sqlparser::ast::DataType::Custom(name, _) => {
+                let name = super::names::path(name).unwrap_or_default().pop().unwrap_or_default();
+                name.split(crate::parse::nested_types::SEPARATOR).find(|part| !part.is_empty()).unwrap_or_default().to_owned()
+            }
+            _ => sql.to_string().to_lowercase(),
+        },
     }
 }
 

@@ -40,7 +40,7 @@ impl Binder<'_> {
         Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, format!("must be owner of {what}")))
     }
 
-    fn own_relation(&self, id: ObjectId) -> Result<()> {
+    pub(super) fn own_relation(&self, id: ObjectId) -> Result<()> {
         self.own(&Object::Relation(id))
     }
 
@@ -182,6 +182,7 @@ fn check_change(binder: &Binder<'_>, change: &CatalogChange) -> Result<()> {
         CatalogChange::Configure { relation, .. }
         | CatalogChange::Rename { relation, .. }
         | CatalogChange::SetSequence { relation, .. }
+        | CatalogChange::AddLabel { relation, .. }
         | CatalogChange::Comment { relation, .. }
         | CatalogChange::SetCursor { relation, .. }
         | CatalogChange::SetParallelism { relation, .. } => binder.own_relation(*relation),

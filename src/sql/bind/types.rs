@@ -3,14 +3,14 @@
 use arrow::datatypes::{DataType, Field, IntervalUnit, TimeUnit};
 use eddyline_expr::pg_types;
 use eddyline_protocol::TextLength;
-use eddyline_types::{Error, Result, SqlState, sql_types};
+use eddyline_types::{Error, Result, SqlState, network, sql_types};
 use sqlparser::ast::{ArrayElemTypeDef, CharacterLength, DataType as Sql, ExactNumberInfo, TimezoneInfo};
 use std::sync::Arc;
 
 /// Characters at most, as in Postgres.
 const MAX_LENGTH: u64 = 10_485_760;
 
-/// The Arrow type of an SQL type.
+/// The Arrow type of a built-in type. `Binder::declared_type` knows the others.
 pub(crate) fn arrow_type(sql: &Sql) -> Result<DataType> {
     Ok(match sql {
         Sql::Boolean | Sql::Bool => DataType::Boolean,
@@ -88,15 +88,18 @@ fn custom(name: &str) -> Result<DataType> {
         "bytea" => DataType::Binary,
         "json" | "jsonb" => sql_types::JSONB,
         "uuid" => sql_types::UUID,
+        "inet" => network::INET,
+        "cidr" => network::CIDR,
         other => return Err(unknown(other)),
     })
 }
 
 fn unknown(name: &str) -> Error {
     match name {
-        "serial" | "bigserial" | "timetz" | "money" | "xml" | "hstore" | "inet" => {
+        "serial" | "bigserial" | "timetz" | "money" | "xml" | "hstore" => {
             Error::unsupported(format!("type {name} is not supported")).with_hint("Use VARCHAR or BIGINT.")
         }
+        _ if name.starts_with(crate::parse::nested_types::SEPARATOR) => Error::unsupported("STRUCT and MAP are not supported here"),
         _ => Error::user(SqlState::UNDEFINED_OBJECT, format!("type \"{name}\" does not exist")),
     }
 }
@@ -111,10 +114,7 @@ fn decimal(info: &ExactNumberInfo) -> Result<DataType> {
         return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("NUMERIC precision {precision} must be between 1 and 38")));
     }
     if scale < 0 || scale as u64 > precision {
-        return Err(Error::user(
-            SqlState::INVALID_PARAMETER_VALUE,
-            format!("NUMERIC scale {scale} must be between 0 and precision {precision}"),
-        ));
+        return Err(Error::unsupported(format!("NUMERIC scale {scale} is not supported: it must be between 0 and precision {precision}")));
     }
     Ok(DataType::Decimal128(precision as u8, scale as i8))
 }

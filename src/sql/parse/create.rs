@@ -462,6 +462,7 @@ pub(crate) fn parse_drop(c: &mut Cursor<'_>) -> Result<Option<Tree>> {
         (&["drop", "sequence"][..], RelationKind::Sequence),
         (&["drop", "index"][..], RelationKind::Index),
         (&["drop", "subscription"][..], RelationKind::Subscription),
+        (&["drop", "type"][..], RelationKind::Type),
     ];
     let Some((words, kind)) = kinds.into_iter().find(|(words, _)| c.at_words(words)) else {
         return Ok(None);

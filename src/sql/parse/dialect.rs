@@ -38,7 +38,8 @@ fn keyword_prefix(parser: &mut Parser<'_>) -> Result<Option<Expr>, ParserError> 
     use sqlparser::ast::{BinaryOperator, Ident, TypedString};
     let [first, second, _, _, fifth] = parser.peek_tokens_ref().map(|token| &token.token);
     let is_string = |token: &Token| matches!(token, Token::SingleQuotedString(_));
-    let is_type = is_string(second) && ["jsonpath", "bpchar", "name", "oid", "inet", "cidr"].iter().any(|name| is_word(first, name));
+    let is_name = matches!(first, Token::Word(word) if word.keyword == Keyword::NoKeyword);
+    let is_type = is_string(second) && (is_name || ["name", "oid"].iter().any(|name| is_word(first, name)));
     if is_type || (is_word(first, "interval") && *second == Token::LParen && is_string(fifth)) {
         let (data_type, value) = (parser.parse_data_type()?, parser.parse_value()?);
         return Ok(Some(Expr::TypedString(TypedString { data_type, value, uses_odbc_syntax: false })));
@@ -79,19 +80,28 @@ impl Dialect for Postgres {
         TypeId::of::<PostgreSqlDialect>()
     }
 
+    fn support_map_literal_syntax(&self) -> bool {
+        true
+    }
+
     fn supports_table_versioning(&self) -> bool {
         self.has_versions
     }
 
     /// `-2 ^ 2` is 4: signs come before every operator.
     fn parse_prefix(&self, parser: &mut Parser<'_>) -> Option<Result<Expr, ParserError>> {
-        let op = match parser.peek_token_ref().token {
-            Token::Minus => UnaryOperator::Minus,
-            Token::Plus => UnaryOperator::Plus,
+        let other = STOCK.prec_value(Precedence::PgOther);
+        let (op, precedence) = match parser.peek_token_ref().token {
+            Token::Minus => (UnaryOperator::Minus, ABOVE_SIGNS),
+            Token::Plus => (UnaryOperator::Plus, ABOVE_SIGNS),
+            Token::PGSquareRoot => (UnaryOperator::PGSquareRoot, other),
+            Token::PGCubeRoot => (UnaryOperator::PGCubeRoot, other),
+            Token::AtSign => (UnaryOperator::PGAbs, other),
+            Token::Tilde => (UnaryOperator::BitwiseNot, other),
             _ => return keyword_prefix(parser).transpose(),
         };
         parser.next_token();
-        Some(parser.parse_subexpr(ABOVE_SIGNS).map(|expr| Expr::UnaryOp { op, expr: Box::new(expr) }))
+        Some(parser.parse_subexpr(precedence).map(|expr| Expr::UnaryOp { op, expr: Box::new(expr) }))
     }
 
     /// `a IS DISTINCT FROM b AND c`: the right side ends before AND.

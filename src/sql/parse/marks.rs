@@ -1,6 +1,6 @@
 //! PostgreSQL syntax that sqlparser lacks, rewritten in the tokens. What has no equivalent is carried by a name that starts with a control character.
 
-use super::{Positions, word};
+use super::{Positions, nested_types, word};
 use eddyline_types::{Error, Result};
 use sqlparser::ast::{AccessExpr, AssignmentTarget, BinaryOperator, Expr, MergeAction};
 use sqlparser::tokenizer::{Token, TokenWithSpan};
@@ -51,6 +51,7 @@ fn spelling(token: &TokenWithSpan) -> String {
         | Token::SemiColon
         | Token::Lt
         | Token::Gt
+        | Token::DoubleColon
         | Token::Assignment) => sign.to_string(),
         _ => word(token),
     }
@@ -66,6 +67,31 @@ struct Bracket {
     in_similar: bool,
     /// The last clause of MERGE is WHEN NOT MATCHED.
     unmatched: bool,
+    /// Where the right sides start of the joins that still lack their condition.
+    open_joins: Vec<usize>,
+    /// The same for the last join of any kind.
+    last_join: usize,
+}
+
+impl Bracket {
+    /// Gives `a JOIN b JOIN c ON .. ON ..` its parentheses.
+    fn nest_joins(&mut self, behind: &[&str], ahead: &[&str], out: &mut Vec<TokenWithSpan>) {
+        match ahead {
+            ["join", ..] => {
+                self.last_join = out.len() + 1;
+                let kind = behind.iter().rev().find(|word| !matches!(**word, "left" | "right" | "full" | "inner" | "outer"));
+                self.open_joins.extend((!matches!(kind, Some(&"cross" | &"natural"))).then_some(self.last_join));
+            }
+            ["select" | ";", ..] | ["on", "conflict", "(" | "do" | "on", ..] => self.open_joins.clear(),
+            ["on" | "using", ..] => {
+                if let Some(start) = self.open_joins.pop().filter(|start| *start < self.last_join) {
+                    out.insert(start, TokenWithSpan::new(Token::LParen, out[start].span));
+                    out.push(TokenWithSpan::new(Token::RParen, out[out.len() - 1].span));
+                }
+            }
+            _ => {}
+        }
+    }
 }
 
 /// How many tokens to replace, and by what.
@@ -82,6 +108,7 @@ fn rule(before: &str, ahead: &[&str], next_is_name: bool, bracket: &mut Bracket)
         // These take the stronger lock.
         ("for", ["no", "key", "update", ..]) => (2, Vec::new()),
         ("for", ["key", "share", ..]) => (1, Vec::new()),
+        ("", ["::", "interval", "preceding" | "following", ..]) => (2, Vec::new()),
         (_, [":=", ..]) => (1, vec![Token::RArrow]),
         (_, ["trim", "(", "from", ..]) => (3, vec![key("btrim"), Token::LParen]),
         (_, ["trim", "(", "both", "from", ..]) => (4, vec![key("btrim"), Token::LParen]),
@@ -121,7 +148,16 @@ pub(super) fn rewritten(tokens: Vec<TokenWithSpan>, positions: &Positions) -> Re
         let (before, ahead, span) = (at.checked_sub(1).map_or(";", |at| words[at]), &words[at..], token.span);
         let mut replacement =
             rule(before, ahead, matches!(rest.as_slice(), [TokenWithSpan { token: Token::Word(_), .. }, ..]), &mut bracket);
+        bracket.nest_joins(&words[..at], ahead, &mut out);
         match (before, ahead) {
+            (_, ["struct", "<", ..] | ["map", "(", ..]) => {
+                let opener = bracket.start.checked_sub(2).map(|at| word(&out[at])).unwrap_or_default();
+                let found = nested_types::expects_type(&words[..at], &opener).then(|| nested_types::collapsed(ahead[0], rest.as_slice()));
+                replacement = found.flatten().map(|(count, name)| (count + 1, vec![mark(&name)]));
+            }
+            (_, ["table", ..]) if matches!(words[..at], [.., "insert", "into", _] | [.., "insert", "into", _, "", _]) => {
+                replacement = rule(";", ahead, ahead.len() > 1, &mut bracket);
+            }
             ("preceding" | "following" | "row", ["exclude", what @ ("group" | "ties"), ")", ..])
             | ("preceding" | "following" | "row", ["exclude", "current" | "no", what @ ("row" | "others"), ")", ..]) => {
                 exclude(&mut out, bracket.start, what);

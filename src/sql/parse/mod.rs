@@ -14,6 +14,7 @@ mod fields;
 mod index;
 pub(crate) mod marks;
 mod mentions;
+pub(crate) mod nested_types;
 mod objects;
 mod rights;
 mod roles;

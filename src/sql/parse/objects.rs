@@ -193,6 +193,7 @@ pub(super) fn parse_object(c: &mut Cursor<'_>) -> Result<Option<Tree>> {
             (&["sequence"], Some(RelationKind::Sequence)),
             (&["index"], Some(RelationKind::Index)),
             (&["subscription"], Some(RelationKind::Subscription)),
+            (&["type"], Some(RelationKind::Type)),
             (&["column"], None),
         ];
         let Some((_, kind)) = kinds.into_iter().find(|(words, _)| c.eat_words(words)) else {

@@ -43,6 +43,7 @@ const RELATIONS: &[(&[&str], RelationKind)] = &[
     (&["sequence"], RelationKind::Sequence),
     (&["index"], RelationKind::Index),
     (&["subscription"], RelationKind::Subscription),
+    (&["type"], RelationKind::Type),
 ];
 
 /// As Postgres, ALL TABLES means everything that has rows.

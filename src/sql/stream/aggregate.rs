@@ -70,10 +70,13 @@ impl Lower<'_> {
         let shift = if sets.is_some() { groups + 1 } else { 0 };
         let functions: Vec<&AggregateFunction> = aggregate.aggr_expr.iter().map(function).collect::<Result<_>>()?;
         let shown = aggregate.schema.fields().len() - functions.len();
-        let fields = &aggregate.schema.fields()[shown..];
+        // The total of grouping sets needs a column to have its row.
+        let (is_padded, padding) = (sets.is_some() && functions.is_empty(), [FieldRef::new(Field::new("", DataType::Int64, false))]);
+        let fields = if is_padded { &padding } else { &aggregate.schema.fields()[shown..] };
         let calls = if functions.iter().all(|f| kind(f).is_some()) {
             let call = |f: &&AggregateFunction| Ok(call(f, &mut below)?.moved(shift));
-            Calls::Hash(functions.iter().map(call).collect::<Result<_>>()?)
+            let count = Call { function: AggFunction::Count, argument: None, distinct: false, filter: None };
+            Calls::Hash(if is_padded { vec![count] } else { functions.iter().map(call).collect::<Result<_>>()? })
         } else {
             let call = |(f, field): (&&AggregateFunction, &FieldRef)| over_group(f, field, &mut below, shift);
             Calls::Group(functions.iter().zip(fields).map(call).collect::<Result<_>>()?)
@@ -96,7 +99,7 @@ impl Lower<'_> {
             let id = aggregate.schema.field(shown - 1).as_ref().clone();
             let masks = masks(sets, |e| logical.iter().position(|l| l == unalias(e)))?;
             let plan = grouping_sets(input, groups, &masks, &id, &calls, &outputs)?;
-            positions.extend(groups..plan.schema.len());
+            positions.extend(groups..=groups + functions.len());
             return Ok(plan.select(positions));
         }
         let outputs = outputs(&input);

@@ -5,29 +5,26 @@ use datafusion::common::config::ConfigOptions;
 use datafusion::error::DataFusionError;
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::logical_expr::registry::FunctionRegistry;
-use datafusion::optimizer::eliminate_cross_join::EliminateCrossJoin;
-use datafusion::optimizer::eliminate_outer_join::EliminateOuterJoin;
-use datafusion::optimizer::extract_equijoin_predicate::ExtractEquijoinPredicate;
-use datafusion::optimizer::optimize_projections::OptimizeProjections;
-use datafusion::optimizer::replace_distinct_aggregate::ReplaceDistinctWithAggregate;
-use datafusion::optimizer::simplify_expressions::SimplifyExpressions;
-use datafusion::optimizer::{Optimizer, OptimizerConfig, OptimizerRule};
+use datafusion::optimizer::{Optimizer, OptimizerConfig};
 use eddyline_expr::guard::guard_plan;
 use eddyline_expr::registry;
 use std::sync::Arc;
 
+const RULES: [&str; 7] = [
+    "simplify_expressions",
+    "replace_distinct_aggregate",
+    "extract_equijoin_predicate",
+    "eliminate_cross_join",
+    "eliminate_outer_join",
+    "push_down_filter",
+    "optimize_projections",
+];
+
 /// The plan that the stream planner lowers. `now()` stays a call: there is no start time here.
 /// A filter that is never true stays a filter: a view over nothing would have no job to keep it.
 pub(crate) fn optimize(plan: LogicalPlan) -> Result<LogicalPlan, DataFusionError> {
-    let rules: Vec<Arc<dyn OptimizerRule + Send + Sync>> = vec![
-        Arc::new(SimplifyExpressions::new()),
-        Arc::new(ReplaceDistinctWithAggregate::new()),
-        Arc::new(ExtractEquijoinPredicate::new()),
-        Arc::new(EliminateCrossJoin::new()),
-        Arc::new(EliminateOuterJoin::new()),
-        Arc::new(eddyline_expr::rules::FilterPushdown),
-        Arc::new(OptimizeProjections::new()),
-    ];
+    let mut rules = eddyline_expr::rules::logical(&|_| true);
+    rules.retain(|rule| RULES.contains(&rule.name()));
     let config = StreamConfig { aliases: Arc::new(AliasGenerator::new()), options: registry::session_state().config_options().clone() };
     // Gives window frames and the limits of decorrelated subqueries their types, as the batch engine does.
     let plan = datafusion::optimizer::Analyzer::new().execute_and_check(plan, &config.options, |_, _| {})?;

@@ -6,7 +6,7 @@
 use super::alter_checks::{contains_nulls, row_checks};
 use super::{create, functions, sequences};
 use crate::bind::names::quoted;
-use crate::bind::{Binder, dml, types};
+use crate::bind::{Binder, dml};
 use crate::parse::{AlterAction, AlterTree, ColumnTree, Named, fold, walk_mut};
 use crate::statement::{AlterTable, BindContext, Bound};
 use crate::stream::table::{check_generated, plan_table};
@@ -283,18 +283,21 @@ impl Altering<'_, '_> {
 
     fn set_type(&mut self, position: usize, data_type: &ast::DataType) -> Result<()> {
         let column = &self.new.columns[position];
-        let length = types::text_length(data_type)?;
+        let ColumnDef { length, declared, data_type: stored, .. } = self.binder.declared_type("", data_type)?;
+        // A precision applies to later writes.
+        let is_loosened = declared.as_ref().is_none_or(|new| new.precision.is_some() || declared == column.declared);
         let fits = match (column.length, length) {
             (_, None) => true,
             (None, Some(_)) => false,
             (Some(old), Some(new)) => old.chars <= new.chars && old.blanks_ignored == new.blanks_ignored,
         };
-        if types::arrow_type(data_type)? != column.data_type || !fits {
+        if stored != column.data_type || !is_loosened || !fits {
             let message = format!("changing the type of column \"{}\" to {data_type} is not supported", column.name);
             let hint = "Longer texts are. Else add a column of that type, UPDATE it from the old one, drop that, and rename the new one.";
             return Err(Error::unsupported(message).with_hint(hint));
         }
         self.new.columns[position].length = length;
+        self.new.columns[position].declared = declared;
         Ok(())
     }
 
@@ -311,7 +314,7 @@ impl Altering<'_, '_> {
     }
 
     fn finish(mut self) -> Result<Bound> {
-        let mut checks = row_checks(&self.table, self.old, &self.new, &self.serial);
+        let mut checks = row_checks(self.binder, &self.table, self.old, &self.new, &self.serial);
         self.require_after_filling();
         // Indexes have the columns of their tables: they are made anew. One that relies on what goes has to go first.
         let shape = |r: &Relation| r.columns.iter().map(|c| (c.name.clone(), c.data_type.clone(), c.nullable)).collect::<Vec<_>>();
@@ -343,6 +346,7 @@ impl Altering<'_, '_> {
         if self.new.columns == self.old.columns && self.nulls.is_empty() {
             return Ok(Bound::Nothing { tag: TAG });
         }
+        super::user_types::check_enum_columns(self.binder, &self.new)?;
         check_generated(self.binder, &self.new)?;
         // What runs knows types and what may be NULL, not names.
         let stored = |r: &Relation| r.columns.iter().map(|c| (c.data_type.clone(), c.nullable)).collect::<Vec<_>>();

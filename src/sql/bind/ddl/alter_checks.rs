@@ -1,12 +1,19 @@
 //! Queries that validate an ALTER TABLE against the existing rows. They run before its first step, because drops cannot be undone.
 
+use crate::bind::Binder;
 use crate::bind::names::quoted;
 use eddyline_protocol::{ColumnDef, Relation};
-use eddyline_types::{Error, SqlState, sql_types};
+use eddyline_types::{Error, SqlState};
 
 /// See [`crate::statement::AlterTable::checks`]. `table`: its name in SQL. `serial`: positions of the SERIAL columns that are added.
-pub(crate) fn row_checks(table: &str, old: &Relation, new: &Relation, serial: &[usize]) -> Vec<(String, Option<Error>)> {
-    let rows = altered_rows(table, old, new, serial);
+pub(crate) fn row_checks(
+    binder: &Binder<'_>,
+    table: &str,
+    old: &Relation,
+    new: &Relation,
+    serial: &[usize],
+) -> Vec<(String, Option<Error>)> {
+    let rows = altered_rows(binder, table, old, new, serial);
     let mut checks = Vec::new();
     for (position, column) in new.columns.iter().enumerate().filter(|(_, c)| !c.hidden) {
         let (before, name) = (old.columns.get(position), quoted(&column.name));
@@ -34,11 +41,12 @@ pub(crate) fn contains_nulls(table: &str, column: &str) -> Error {
 }
 
 /// A query over the unchanged table that returns its rows as they will be.
-fn altered_rows(table: &str, old: &Relation, new: &Relation, serial: &[usize]) -> String {
+fn altered_rows(binder: &Binder<'_>, table: &str, old: &Relation, new: &Relation, serial: &[usize]) -> String {
     let (mut stored, mut generated) = (Vec::new(), vec!["*".to_owned()]);
     for (position, column) in new.columns.iter().enumerate().filter(|(_, c)| !c.hidden) {
         let name = quoted(&column.name);
-        let typed = |value: &str| format!("CAST(({value}) AS {}) AS {name}", sql_types::sql_name(&column.data_type));
+        let typed =
+            |value: &str| format!("CAST(({value}) AS {}) AS {name}", binder.type_text(&column.data_type, column.declared.as_deref()));
         match (old.columns.get(position), &column.generated, column.default.as_deref().unwrap_or("NULL")) {
             (Some(before), ..) => stored.push(format!("{} AS {name}", quoted(&before.name))),
             (None, Some(expression), _) => generated.push(typed(expression)),

@@ -3,7 +3,7 @@
 use super::temporary::is_temporary;
 use super::{objects, sequences};
 use crate::bind::names::{Qualified, SYSTEM_SCHEMAS};
-use crate::bind::{Binder, Planned, dml, types};
+use crate::bind::{Binder, Planned, dml};
 use crate::parse::{ColumnTree, CreateTree, CreateViewTree, Tree};
 use crate::statement::{Bound, CreateRelation, NEW_RELATION, ROW_ID};
 use crate::stream;
@@ -112,7 +112,7 @@ fn taken(existing: &Relation) -> Bound {
     }))
 }
 
-fn created(relation: Relation, graph: Option<FragmentGraph>, if_not_exists: bool, notices: Vec<String>) -> Bound {
+pub(super) fn created(relation: Relation, graph: Option<FragmentGraph>, if_not_exists: bool, notices: Vec<String>) -> Bound {
     Bound::CreateRelation(Box::new(CreateRelation { relation, graph, exists: false, if_not_exists, notices, sequences: Vec::new() }))
 }
 
@@ -161,6 +161,7 @@ fn bind_source(binder: &Binder<'_>, tree: &CreateTree, mut relation: Relation) -
         );
     }
     relation.append_only = true;
+    super::user_types::check_enum_columns(binder, &relation)?;
     stream::table::check_generated(binder, &relation)?;
     Ok(created(relation, None, tree.if_not_exists, Vec::new()))
 }
@@ -200,6 +201,7 @@ fn bind_table(binder: &Binder<'_>, tree: &CreateTree, mut relation: Relation) ->
         return Err(Error::unsupported("APPEND ONLY with a PRIMARY KEY is not supported: a row with an existing key would replace it")
             .with_hint("Leave one of them out."));
     }
+    super::user_types::check_enum_columns(binder, &relation)?;
     stream::table::check_generated(binder, &relation)?;
     let graph = stream::table::plan_table(binder, &relation)?;
     relation.table = Some(stream::MAIN_TABLE);
@@ -284,8 +286,13 @@ fn sink_planned(binder: &Binder<'_>, tree: &CreateTree, relation: &mut Relation)
 
 /// The columns of a query's result.
 fn query_columns(planned: &Planned) -> Vec<ColumnDef> {
-    let column = |f: &Arc<Field>| ColumnDef { nullable: f.is_nullable(), ..ColumnDef::new(f.name(), f.data_type().clone()) };
-    planned.output().fields().iter().map(column).collect()
+    let column = |(f, of): (&Arc<Field>, &ColumnDef)| ColumnDef {
+        name: f.name().clone(),
+        data_type: f.data_type().clone(),
+        nullable: f.is_nullable(),
+        ..of.clone()
+    };
+    planned.output().fields().iter().zip(&planned.types).map(column).collect()
 }
 
 /// Plans the query of a view or sink.
@@ -322,8 +329,12 @@ pub(crate) fn bind_view(binder: &Binder<'_>, tree: &CreateViewTree) -> Result<Bo
         relation.depends_on = binder.depends_on();
         return Ok(created(relation, None, tree.if_not_exists, Vec::new()));
     }
+    let types = planned.types.clone();
     let stream = stream::plan_query(binder, planned, &relation)?;
     relation.columns = stream.columns;
+    for (column, of) in relation.columns.iter_mut().filter(|column| !column.hidden).zip(types) {
+        (column.length, column.declared) = (of.length, of.declared);
+    }
     relation.key = stream.key;
     relation.append_only = stream.append_only;
     relation.table = Some(stream::MAIN_TABLE);
@@ -397,9 +408,8 @@ pub(crate) fn check_column_name(name: &str) -> Result<()> {
 /// One column as it is defined.
 pub(crate) fn column(binder: &Binder<'_>, tree: &ColumnTree) -> Result<ColumnDef> {
     check_column_name(&tree.name.name)?;
-    let mut column = ColumnDef::new(&tree.name.name, types::arrow_type(&tree.data_type)?);
+    let mut column = binder.declared_type(&tree.name.name, &tree.data_type)?;
     column.nullable = !tree.not_null;
-    column.length = types::text_length(&tree.data_type)?;
     if let Some(default) = &tree.default {
         if tree.generated.is_some() {
             let message = format!("both default and generation expression specified for column \"{}\"", tree.name.name);

@@ -28,7 +28,8 @@ pub(crate) fn bind_drop(binder: &Binder<'_>, kind: RelationKind, if_exists: bool
             None if if_exists => notices.push(format!("{} \"{}\" does not exist, skipping", kind.name(), qualified.name)),
             None => {
                 let known = binder.unknown_relation(&qualified);
-                let error = Error::user(SqlState::UNDEFINED_TABLE, format!("{} \"{}\" does not exist", kind.name(), qualified.name));
+                let state = if kind == RelationKind::Type { SqlState::UNDEFINED_OBJECT } else { SqlState::UNDEFINED_TABLE };
+                let error = Error::user(state, format!("{} \"{}\" does not exist", kind.name(), qualified.name));
                 return Err(at(match known.hint() {
                     Some(hint) => error.with_hint(hint),
                     None => error,
@@ -58,6 +59,7 @@ pub(crate) fn with_dependents(
     }
     let roots: BTreeSet<ObjectId> = named.iter().map(|r| r.id).collect();
     let order = dependents_first(binder, named);
+    super::user_types::check_unused(binder, &order)?;
     let extra: Vec<&Arc<Relation>> = order.iter().filter(|r| !roots.contains(&r.id) && r.index.is_none()).collect();
     if !extra.is_empty() && !cascade {
         let first = &named[0];
@@ -138,6 +140,8 @@ pub(crate) fn bind_drop_schema(binder: &Binder<'_>, names: &[ObjectName], if_exi
             .with_detail(format!("{} {name}.{} depends on schema {name}", first.kind.name(), first.name))
             .with_hint("Use DROP ... CASCADE to drop the dependent objects too."));
     }
-    let relations = dependents_first(binder, &inside).iter().map(|r| r.id).collect();
+    let order = dependents_first(binder, &inside);
+    super::user_types::check_unused(binder, &order)?;
+    let relations = order.iter().map(|r| r.id).collect();
     Ok(Bound::DropSchema { name, relations })
 }

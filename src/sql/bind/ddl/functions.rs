@@ -28,7 +28,10 @@ fn signature(name: &str, arguments: &[Argument]) -> String {
 
 pub(crate) fn bind_create(binder: &Binder<'_>, create: &ast::CreateFunction) -> Result<Bound> {
     let name = binder.qualified(&create.name)?.name;
-    let function = defined(name, create)?;
+    let function = defined(name, create).map_err(|error| match error.sqlstate() {
+        SqlState::UNDEFINED_OBJECT => error.with_hint("User-defined types are not supported as arguments and results."),
+        _ => error,
+    })?;
     let mut place = create.name.clone();
     place.0.pop();
     place.0.push(ast::ObjectNamePart::Identifier(Ident::with_quote('"', signature(&function.name, &function.arguments))));

@@ -15,4 +15,5 @@ pub(super) mod secrets;
 pub(super) mod sequences;
 pub(super) mod steps;
 pub(super) mod temporary;
+pub(super) mod user_types;
 mod zones;

@@ -5,7 +5,7 @@ use crate::bind::names::{Qualified, quoted};
 use crate::parse::{CreateTree, fold, walk_mut};
 use crate::statement::Bound;
 use eddyline_protocol::Relation;
-use eddyline_types::{Error, Result, SqlState, sql_types};
+use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{Ident, ObjectName, ObjectNamePart, Query, TruncateTableTarget, VisitorMut};
 use std::ops::ControlFlow;
 
@@ -18,9 +18,9 @@ pub(crate) fn create_as(binder: &Binder<'_>, tree: &CreateTree) -> Result<Bound>
         let statements = vec![format!("CREATE TABLE IF NOT EXISTS {} (x int)", tree.name)];
         return Ok(Bound::InSteps { statements, undo: None, tag: "CREATE TABLE AS" });
     }
-    let output = binder.plan_query(query)?.output();
+    let types = binder.plan_query(query)?.types;
     let columns: Vec<String> =
-        output.fields().iter().map(|f| format!("{} {}", quoted(f.name()), sql_types::short_name(f.data_type()))).collect();
+        types.iter().map(|c| format!("{} {}", quoted(&c.name), binder.type_text(&c.data_type, c.declared.as_deref()))).collect();
     let target = &tree.name;
     let text = before_it_is_there(binder, &name.name, query).unwrap_or_else(|| text.clone());
     let statements = vec![format!("CREATE TABLE {target} ({})", columns.join(", ")), format!("INSERT INTO {target} {text}")];

@@ -25,6 +25,7 @@ impl Binder<'_> {
             RelationKind::Sequence => "Use ALTER SEQUENCE or setval().",
             RelationKind::Index => "Change its table.",
             RelationKind::Function => "A function has no rows of its own.",
+            RelationKind::Type => "A type has no rows.",
             RelationKind::Subscription => "Change what it follows.",
         };
         Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("cannot {verb} {} \"{}\"", relation.kind.name(), relation.name))
@@ -108,6 +109,12 @@ pub(crate) fn parse_expr(text: &str) -> Result<ast::Expr> {
     Err(Error::internal(format!("\"{text}\" is no expression")))
 }
 
+/// The composite column whose field a dotted name means.
+pub(super) fn composite_of(relation: &Relation, name: &ObjectName) -> Option<usize> {
+    let position = column_position(relation, &crate::bind::names::folded(name.0.first()?.as_ident()?)).ok()?;
+    (name.0.len() > 1 && matches!(relation.columns[position].data_type, arrow::datatypes::DataType::Struct(_))).then_some(position)
+}
+
 /// A column that a statement may set.
 pub(crate) fn settable(binder: &Binder<'_>, relation: &Relation, name: &ObjectName) -> Result<usize> {
     let at = |e: Error| e.with_position(binder.parsed.positions.of_location(name.span().start));
@@ -143,6 +150,7 @@ pub(crate) fn column_position(relation: &Relation, name: &str) -> Result<usize> 
 pub(crate) fn insert_targets(binder: &Binder<'_>, relation: &Relation, columns: &[ObjectName]) -> Result<(bool, Vec<usize>)> {
     let mut targets = Vec::new();
     for name in columns {
+        refuse(&[(composite_of(relation, name).is_some(), "a field in the column list of INSERT")])?;
         let position = settable(binder, relation, name)?;
         if targets.contains(&position) {
             let column = &relation.columns[position].name;

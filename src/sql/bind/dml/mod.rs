@@ -30,7 +30,7 @@ use eddyline_expr::encode::column_name;
 use eddyline_expr::registry;
 use eddyline_expr::walk::Walk;
 use eddyline_protocol::Relation;
-use eddyline_types::{Error, ObjectId, Result};
+use eddyline_types::{Error, ObjectId, Result, SqlState};
 use sqlparser::ast::{Query, SelectItem, SetExpr, Statement};
 use std::sync::Arc;
 
@@ -178,7 +178,13 @@ impl QueryBinder<'_> {
         refuse(&[(is_joined && has_star, "RETURNING * with FROM or USING")]).map_err(|e| e.with_hint(&hint))?;
         let mut changed = self.stored(relation, name, false)?;
         self.enter(&changed, "RETURNING");
-        let items = self.select_list(list).map_err(|e| if is_joined { e.with_hint(hint) } else { e })?;
+        let items = self.select_list(list).map_err(|error| match error.sqlstate() {
+            SqlState::UNDEFINED_TABLE if is_joined => {
+                Error::unsupported("RETURNING a column of FROM or USING is not supported").with_hint(hint)
+            }
+            _ if is_joined => error.with_hint(hint),
+            _ => error,
+        })?;
         self.leave();
         let schema = changed.plan.schema().clone();
         if is_alone && items.iter().all(|(_, value)| is_of_row(&value.expr)) {

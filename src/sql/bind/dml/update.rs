@@ -116,7 +116,8 @@ impl QueryBinder<'_> {
                 return Err(Error::user(SqlState::SYNTAX_ERROR, "number of columns does not match number of values"));
             }
             for (at, name) in names.iter().enumerate() {
-                let position = settable(self.binder, relation, name)?;
+                let composite = super::columns::composite_of(relation, name);
+                let position = composite.map_or_else(|| settable(self.binder, relation, name), Ok)?;
                 let column = &relation.columns[position];
                 if column.identity == Some(Identity::Always) && !written.get(at).is_some_and(is_default) {
                     return Err(Error::user(SqlState("428C9"), format!("column \"{}\" can only be updated to DEFAULT", column.name))
@@ -126,6 +127,9 @@ impl QueryBinder<'_> {
                     Some((part, value)) => (part, self.value_for(value, column)?),
                     None => (&[][..], fields[at].1.clone()),
                 };
+                let steps = name.0[1..].iter().filter_map(|field| field.as_ident().filter(|_| composite.is_some()));
+                let part =
+                    &steps.map(|field| ast::AccessExpr::Dot(Sql::Identifier(field.clone()))).chain(part.to_vec()).collect::<Vec<_>>();
                 if assigned.insert(position, part.is_empty()).is_some_and(|was_whole| was_whole || part.is_empty()) {
                     return Err(Error::user(SqlState::SYNTAX_ERROR, format!("multiple assignments to same column \"{}\"", column.name)));
                 }

@@ -4,7 +4,7 @@
 use super::calls::{CallSyntax, as_fields, fields_of, types_of};
 use super::coercion::folded;
 use super::frames::BoundWindow;
-use super::{Typed, equality_key, pack, sort_key, unpack, when};
+use super::{Typed, enums, order_key, pack, sort_key, unpack, when};
 use crate::bind::query::scope::CallKind;
 use crate::bind::query::{QueryBinder, plans, refuse};
 use arrow::datatypes::DataType;
@@ -85,6 +85,10 @@ impl QueryBinder<'_> {
         let mut input = AggregateInput { depth, distinct: syntax.distinct, filter, ignores_nulls: syntax.ignores_nulls, order, window };
         if !syntax.within_group.is_empty() {
             refuse(&[(syntax.distinct || !syntax.order_by.is_empty(), "DISTINCT or ORDER BY together with WITHIN GROUP")])?;
+            if let Some(of) = sorted[0].enum_type().filter(|_| matches!(name, "mode" | "percentile_disc")) {
+                let ranks = sorted.into_iter().map(enums::ranked).collect::<Result<_>>()?;
+                return enums::labelled(self.ordered_set(name, args, ranks, items, &input)?, of);
+            }
             return self.ordered_set(name, args, sorted, items, &input);
         }
         if input.distinct && !sorted.iter().all(|key| args.iter().any(|arg| arg.expr == key.expr)) {
@@ -96,7 +100,12 @@ impl QueryBinder<'_> {
         } else if input.order.is_empty() && !input.distinct && input.window.is_none() {
             input.order = self.rely_on(&self.levels[depth].order.clone());
         }
-        self.aggregate_of(name, args, &input)
+        let keeps_values = matches!(name, "array_agg" | "max_by" | "min_by" | "first_value" | "last_value");
+        let declared = args.first().and_then(Typed::declared).filter(|_| keeps_values);
+        match args.first().and_then(Typed::enum_type).filter(|_| matches!(name, "min" | "max")) {
+            Some(of) => enums::labelled(self.aggregate_of(name, args.into_iter().map(enums::ranked).collect::<Result<_>>()?, &input)?, of),
+            None => Ok(self.aggregate_of(name, args, &input)?.declared_as(declared)),
+        }
     }
 
     /// A call belongs to the innermost query whose columns it reads.
@@ -141,7 +150,7 @@ impl QueryBinder<'_> {
             }
             ("string_agg", [_, _]) => self.concatenated(args.remove(0), args.remove(0), input),
             ("max_by" | "min_by", [_, _]) if input.window.is_none() => {
-                let key = equality_key(self.typed(args.remove(1))?);
+                let key = order_key(self.typed(args.remove(1))?)?;
                 let order = vec![key.clone().sort(name == "min_by", false)];
                 self.primitive("first_value", args, &AggregateInput { order, ..input.filtered(key.is_not_null()) })
             }
@@ -191,6 +200,10 @@ impl QueryBinder<'_> {
     fn total(&mut self, name: &str, value: Typed, input: &AggregateInput) -> Result<Typed> {
         let wide = match value.ty {
             DataType::Interval(_) => return self.interval_total(name, value, input),
+            DataType::Time64(_) => {
+                let span = self.convert(value, &eddyline_expr::functions::types::Type::Interval.arrow())?;
+                return self.interval_total(name, span, input);
+            }
             DataType::Float32 if name == "sum" => {
                 return self.primitive(name, vec![value], input).and_then(|sum| self.convert(sum, &DataType::Float32));
             }
@@ -230,12 +243,13 @@ impl QueryBinder<'_> {
             let sums = vec![self.primitive("count", args, input)?, self.total("sum", number, input)?, self.total("sum", square, input)?];
             return self.apply(&statistic.function(), sums);
         }
+        let result = if Statistic::of(name).is_some() && args.iter().all(|arg| is_exact(&arg.ty)) { NUMERIC } else { DataType::Float64 };
         let mut args = args.into_iter().map(|arg| self.convert(arg, &DataType::Float64)).collect::<Result<Vec<_>>>()?;
         if name == "regr_count" && args.len() == 2 && !input.distinct {
             let pairs = input.filtered(args.remove(1).expr.is_not_null());
             return self.primitive("count", args, &pairs);
         }
-        self.primitive(name, args, input)
+        self.primitive(name, args, input).and_then(|value| if value.ty.is_floating() { self.convert(value, &result) } else { Ok(value) })
     }
 
     /// The values in one array. Distinct ones are sorted, as in PostgreSQL.
@@ -246,6 +260,9 @@ impl QueryBinder<'_> {
 
     /// The values in the order of the first key, which is the value itself.
     fn sorted(&mut self, value: Typed, input: &AggregateInput) -> Result<Typed> {
+        if let Some(of) = value.enum_type() {
+            return enums::labelled(self.sorted(enums::ranked(value)?, input)?, of);
+        }
         let (descending, nulls_first) = input.order.first().map_or((false, false), |key| (!key.asc, key.nulls_first));
         let array = self.primitive("array_agg", vec![value], &input.unordered())?;
         self.call("eddy_sorted", vec![array, Typed::literal(descending), Typed::literal(nulls_first), Typed::literal(input.distinct)])
@@ -298,9 +315,13 @@ impl QueryBinder<'_> {
         let is_single = fraction.element_type().is_none();
         let fraction =
             folded(self.convert(fraction, &if is_single { DataType::Float64 } else { DataType::new_list(DataType::Float64, true) })?)?;
+        let is_valid = (lit(0f64)..=lit(1f64)).contains(&fraction.expr);
+        if let Some(value) = fraction.expr.as_literal().filter(|value| is_single && !is_valid && !value.is_null()) {
+            return Err(Error::user(SqlState::NUMERIC_OUT_OF_RANGE, format!("percentile value {value} is not between 0 and 1")));
+        }
         // The engine's functions return one value per group instead of all, which a view would store.
-        if (lit(0f64)..=lit(1f64)).contains(&fraction.expr) && !ordering::needs_key(&value.ty) {
-            return self.primitive(name, vec![value, fraction], input);
+        if is_valid && !ordering::needs_key(&value.ty) {
+            return self.primitive(if name == "percentile_cont" { "eddy_interpolated" } else { name }, vec![value, fraction], input);
         }
         let values = self.sorted(value.clone(), &input.filtered(value.expr.is_not_null()))?;
         let fractions = if is_single { self.array(vec![fraction])? } else { fraction };

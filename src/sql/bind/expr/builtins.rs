@@ -15,18 +15,39 @@ impl QueryBinder<'_> {
     /// `None`: the registry has the function; its arguments may have been converted.
     pub(super) fn builtin(&mut self, name: &str, args: &mut Vec<Typed>) -> Result<Option<Typed>> {
         self.type_arguments(name, args)?;
+        if let Some(value) = self.enum_function(name, args)? {
+            return Ok(Some(value));
+        }
         Ok(Some(match (name, args.as_slice()) {
             ("coalesce" | "greatest" | "least", [_, ..]) => self.choice(name, take(args))?,
             ("nullif", [_, _]) => self.null_if(args.remove(0), args.remove(0))?,
             ("mod", [_, _]) => self.operator("%", args.remove(0), args.remove(0))?,
+            ("jsonb_set_lax", [_, _, new] | [_, _, new, _]) => {
+                let new = self.convert(new.clone(), &sql_types::JSONB)?;
+                args[2] = self.call("coalesce", vec![new, Typed::untyped(Some("null"))])?;
+                self.call("jsonb_set", take(args))?
+            }
+            _ if name.starts_with("map_") => self.map_function(name, args)?,
+            ("jsonb_populate_record" | "json_populate_record", [_, _]) => self.populated(args.remove(0), args.remove(0))?,
+            ("format_type", [oid, _]) => {
+                let (oid, modifier) = (self.convert(oid.clone(), &DataType::Int64)?, args.remove(1));
+                let stock = self.registered(name, vec![oid.clone(), modifier])?;
+                self.registered("eddy_type_name", vec![oid]).and_then(|own| self.choice("coalesce", vec![own, stock]))?
+            }
             ("make_array", _) => self.array(take(args))?,
             ("pg_typeof", [value]) => Typed::literal(match value.flavor {
                 Flavor::Char(_) => "character".to_owned(),
                 Flavor::ObjectId(kind) => kind.to_owned(),
+                Flavor::Declared(ref declared) if declared.id.is_some() => value.definition("").type_name(),
                 _ => type_name(&value.ty),
             }),
-            ("date" | "text" | "bool" | "int2" | "int4" | "int8" | "float4" | "float8" | "name" | "timestamptz" | "uuid", [_]) => {
-                self.convert(args.remove(0), &sql_types::parse_name(name).ok_or_else(|| Error::internal("an unknown type"))?)?
+            (
+                "date" | "text" | "bool" | "int2" | "int4" | "int8" | "float4" | "float8" | "name" | "timestamptz" | "uuid" | "inet"
+                | "cidr",
+                [_],
+            ) => {
+                let to = sql_types::parse_name(name).ok_or_else(|| Error::internal("an unknown type"))?;
+                Typed::new(self.convert(args.remove(0), &to)?.expr, to)
             }
             ("round" | "trunc", [_, _]) => self.rounded(name, args.remove(0), folded(args.remove(0))?)?,
             ("scale", [value]) if value.ty.is_decimal() || value.ty.is_integer() => {

@@ -136,6 +136,17 @@ fn named_parameters(function: &str) -> Vec<(&'static str, Option<&'static str>)>
     }
 }
 
+/// Whether the result consists of values or elements of the arguments, and so has their declared type.
+fn returns_its_input(function: &str, args: &[Typed]) -> bool {
+    match function {
+        "array_append" | "array_prepend" | "array_cat" | "array_remove" | "array_replace" | "array_fill" | "trim_array" => true,
+        "eddy_element" | "eddy_slice" | "nullif" => true,
+        "unnest" => args.len() == 1,
+        "||" => args.iter().any(|arg| arg.element_type().is_some()),
+        _ => false,
+    }
+}
+
 pub(super) fn types_of(args: &[Typed]) -> Vec<DataType> {
     args.iter().map(|arg| arg.ty.clone()).collect()
 }
@@ -173,6 +184,10 @@ impl QueryBinder<'_> {
         let is_positional = syntax.args.iter().all(|arg| matches!(arg, FunctionArg::Unnamed(_)));
         let references = self.level().references.len();
         let args = self.arguments(name, syntax.args, &if is_positional { Vec::new() } else { named_parameters(name) })?;
+        // The binder's own functions trust their arguments.
+        if name.starts_with("eddy_") && functions::find(name).is_some() {
+            return Err(unknown(name, &types_of(&args)));
+        }
         if let Some(schema) = qualified.schema.as_deref().filter(|schema| !SYSTEM_SCHEMAS.contains(schema)) {
             return Err(unknown(&format!("{schema}.{name}"), &types_of(&args)));
         }
@@ -228,10 +243,9 @@ impl QueryBinder<'_> {
 
     /// Calls a built-in scalar or set-returning function, or an operator.
     pub fn call(&mut self, name: &str, mut args: Vec<Typed>) -> Result<Typed> {
-        if let Some(value) = self.builtin(name, &mut args)? {
-            return Ok(value);
-        }
-        self.registered(name, args)
+        let declared = args.iter().find_map(Typed::declared).filter(|_| returns_its_input(name, &args));
+        let value = self.builtin(name, &mut args)?.map_or_else(|| self.registered(name, args), Ok)?;
+        Ok(value.declared_as(declared))
     }
 
     /// [`QueryBinder::call`] without the special forms.

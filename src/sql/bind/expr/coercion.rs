@@ -1,7 +1,7 @@
 //! Type conversion (chapter 10 of PostgreSQL's manual): untyped values, common types, and implicit, assignment and explicit casts.
 
 use super::literals::{bits, parameter, parameter_index};
-use super::{Flavor, Typed, constant, null};
+use super::{Flavor, Typed, constant, enums, null};
 use crate::bind::names::path;
 use crate::bind::query::QueryBinder;
 use crate::bind::types;
@@ -133,11 +133,17 @@ impl QueryBinder<'_> {
         let shared = |a: Flavor, b: Flavor| match (a, b) {
             (Flavor::Char(a), Flavor::Char(b)) => Flavor::Char(if a == b { a } else { 0 }),
             (Flavor::ObjectId(a), Flavor::ObjectId(b)) if a == b => Flavor::ObjectId(a),
+            (Flavor::Declared(a), Flavor::Declared(b)) if a.id == b.id || b.id.is_none() => Flavor::Declared(a),
+            (Flavor::Declared(of), _) | (_, Flavor::Declared(of)) if of.labels.is_none() => Flavor::Declared(of),
             (Flavor::Vector, Flavor::Vector) => Flavor::Vector,
             _ => Flavor::Plain,
         };
-        let flavor = values.iter().filter(|value| !value.is_untyped()).map(|value| value.flavor.clone()).reduce(shared);
-        let flavor = flavor.filter(|flavor| !matches!(flavor, Flavor::Row(_))).unwrap_or(Flavor::Plain);
+        let known = values
+            .iter()
+            .filter(|value| !value.is_untyped() && !matches!((&value.expr, &value.flavor), (Expr::Placeholder(_), Flavor::Plain)));
+        let whole =
+            |value: &Typed| if let Flavor::Row(_) = value.flavor { value.clone().into_whole().flavor } else { value.flavor.clone() };
+        let flavor = known.map(whole).reduce(shared).unwrap_or(Flavor::Plain);
         let one = |value: Typed| {
             let value = match flavor {
                 _ if to.is_null() => return self.typed(value),
@@ -145,7 +151,8 @@ impl QueryBinder<'_> {
                 Flavor::ObjectId(kind) if value.is_untyped() => self.object_id(value, kind)?,
                 _ => value,
             };
-            Ok(Typed { flavor: flavor.clone(), ..self.convert(value, to)? })
+            let value = Typed { flavor: flavor.clone(), ..self.convert(value, to)? };
+            enums::check_constant(&value).map(|()| value)
         };
         values.into_iter().map(one).collect()
     }
@@ -167,7 +174,11 @@ impl QueryBinder<'_> {
             let message = format!("column \"{}\" is of type {to} but expression is of type {from}", column.name);
             return Err(Error::user(SqlState::DATATYPE_MISMATCH, message).with_hint("You will need to rewrite or cast the expression."));
         }
-        self.convert(value, &column.data_type)
+        let value = self.convert(value, &column.data_type)?;
+        if column.declared.is_some() {
+            enums::check_constant(&value.clone().declared_as(column.declared.clone()))?;
+        }
+        Ok(value)
     }
 
     /// An explicit cast. That of an array constructor applies to each element.
@@ -203,11 +214,12 @@ impl QueryBinder<'_> {
             (ast::DataType::Timestamp(precision, _) | ast::DataType::Time(precision, _), _) => *precision,
             _ => None,
         };
-        let target = with_dimensions_of(&value, types::arrow_type(to)?);
+        let column = self.binder.declared_type("", to)?;
+        let target = with_dimensions_of(&value, column.data_type.clone());
         let Typed { expr, ty, flavor: _ } = self.convert(value, &target)?;
-        let value = Typed::new(expr, ty);
+        let value = enums::checked(Typed::new(expr, ty).declared_as(column.declared.filter(|declared| declared.precision.is_none())))?;
         // A cast truncates text; only assignment refuses what is too long.
-        let Some(length) = types::text_length(to)? else { return self.with_precision(value, precision) };
+        let Some(length) = column.length else { return self.with_precision(value, precision) };
         let cut = self.call("left", vec![value, Typed::literal(length.chars as i32)])?;
         folded(if length.blanks_ignored { Typed { flavor: Flavor::Char(length.chars), ..self.call("rtrim", vec![cut])? } } else { cut })
     }
@@ -237,6 +249,9 @@ fn with_dimensions_of(value: &Typed, mut to: DataType) -> DataType {
     }
     /// As in PostgreSQL.
     const MAX_DIMENSIONS: usize = 6;
+    if [&to, &value.ty].iter().any(|ty| pg_types::name(ty).starts_with("map(")) {
+        return to;
+    }
     let braces = |text: &str| text.chars().filter(|c| !c.is_whitespace()).take_while(|c| *c == '{').count();
     let wanted = value.text().map_or(dimensions(&value.ty), braces).min(MAX_DIMENSIONS);
     while (1..wanted).contains(&dimensions(&to)) {

@@ -1,6 +1,6 @@
 //! Comparisons of scalars and rows: operators, IN, BETWEEN, ANY and ALL over arrays, null tests.
 
-use super::{Flavor, Typed, equality_key};
+use super::{Flavor, Typed, enums, equality_key, order_key};
 use crate::bind::query::QueryBinder;
 use arrow::datatypes::DataType;
 use datafusion::logical_expr::{Expr, Operator, binary_expr, lit, try_cast};
@@ -32,6 +32,10 @@ fn combined(op: Operator, mut terms: Vec<Expr>) -> Expr {
     binary_expr(combined(op, terms), op, combined(op, right))
 }
 
+fn is_ordering(symbol: &str) -> bool {
+    matches!(symbol, "<" | "<=" | ">" | ">=")
+}
+
 fn or_equal(op: Operator) -> Option<Operator> {
     match op {
         Operator::Lt | Operator::LtEq => Some(Operator::LtEq),
@@ -45,7 +49,9 @@ impl QueryBinder<'_> {
     /// Values in one type, as the keys by which they compare.
     pub(super) fn comparable(&mut self, symbol: &str, values: Vec<Typed>) -> Result<Vec<Expr>> {
         let to = self.common_type(&values).map_err(|(left, right)| no_operator(&left, symbol, &right))?;
-        Ok(self.converted(values, &to)?.into_iter().map(equality_key).collect())
+        let declared = values.iter().find_map(Typed::declared).filter(|_| is_ordering(symbol));
+        let key = |value: Typed| if declared.is_some() { order_key(value.declared_as(declared.clone())) } else { Ok(equality_key(value)) };
+        self.converted(values, &to)?.into_iter().map(key).collect()
     }
 
     pub(super) fn compare(&mut self, op: Operator, left: Typed, right: Typed) -> Result<Expr> {
@@ -134,9 +140,17 @@ impl QueryBinder<'_> {
         let not_an_array = || Error::user(SqlState::WRONG_OBJECT_TYPE, "op ANY/ALL (array) requires array on right side");
         let element = array.element_type().ok_or_else(not_an_array)?;
         let pair = [left.clone(), Typed::new(super::null(element)?, element.clone())];
-        let to = self.common_type(&pair).ok().filter(|to| to.is_string() || comparison(symbol).is_some());
+        let to = self
+            .common_type(&pair)
+            .ok()
+            .filter(|to| to.is_string() || eddyline_types::network::is_network(to) || comparison(symbol).is_some());
         let to = to.ok_or_else(|| no_operator(&left.ty, symbol, element))?;
-        let args = vec![self.convert(left, &to)?, Typed::literal(symbol), self.convert(array, &DataType::new_list(to, true))?];
+        let declared = left.declared().or(array.declared());
+        let mut operand = |value: Typed, to: &DataType| {
+            let value = self.convert(value, to)?.declared_as(declared.clone());
+            if is_ordering(symbol) { enums::ranked(value) } else { Ok(value) }
+        };
+        let args = vec![operand(left, &to)?, Typed::literal(symbol), operand(array, &DataType::new_list(to, true))?];
         Ok(Typed::boolean(super::value::internal(
             if all { "eddy_all" } else { "eddy_any" },
             args.into_iter().map(|arg| arg.expr).collect(),

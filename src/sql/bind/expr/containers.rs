@@ -9,7 +9,7 @@ use datafusion::logical_expr::lit;
 use eddyline_expr::{pg_types, registry};
 use eddyline_protocol::ColumnDef;
 use eddyline_types::sql_types::JSONB;
-use eddyline_types::{Error, Result, SqlState};
+use eddyline_types::{Error, Result, SqlState, map};
 use sqlparser::ast::{AccessExpr, Expr as Sql, Subscript};
 
 fn not_subscriptable(ty: &DataType) -> Error {
@@ -21,6 +21,27 @@ fn subscripts_of(chain: &[AccessExpr]) -> Vec<&Subscript> {
     chain.iter().map_while(|step| if let AccessExpr::Subscript(subscript) = step { Some(subscript) } else { None }).collect()
 }
 
+/// A row of typed values.
+pub(super) fn row_of(items: Vec<(String, Typed)>) -> Result<Typed> {
+    let ty = DataType::Struct(items.iter().map(|(name, value)| Field::new(name, value.ty.clone(), true)).collect());
+    Ok(Typed::new(internal("eddy_row", [null(&ty)?].into_iter().chain(items.into_iter().map(|(_, value)| value.expr)).collect()), ty))
+}
+
+pub(super) fn field_values(row: &Typed) -> Result<Vec<(String, Typed)>> {
+    let DataType::Struct(fields) = &row.ty else {
+        return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("type {} is not composite", pg_types::name(&row.ty))));
+    };
+    let value = |at: usize, ty: &DataType| {
+        let flavor = match &row.flavor {
+            Flavor::Row(values) => return Ok::<_, Error>(values[at].clone()),
+            Flavor::Declared(declared) => declared.fields.get(at).map_or(Flavor::Plain, Flavor::of),
+            _ => Flavor::Plain,
+        };
+        Ok(Typed { expr: internal("eddy_field", vec![null(ty)?, row.expr.clone(), lit(at as i32)]), ty: ty.clone(), flavor })
+    };
+    fields.iter().enumerate().map(|(at, field)| Ok((field.name().clone(), value(at, field.data_type())?))).collect()
+}
+
 impl QueryBinder<'_> {
     pub(super) fn row_constructor(&mut self, written: &[Sql]) -> Result<Typed> {
         let values = written.iter().map(|field| self.expanded(field)).collect::<Result<Vec<_>>>()?.concat();
@@ -29,26 +50,45 @@ impl QueryBinder<'_> {
 
     pub fn row(&mut self, items: Vec<(String, Typed)>) -> Result<Typed> {
         refuse(&[(items.is_empty(), "a row without fields")])?;
-        let (mut fields, mut args) = (Vec::new(), Vec::new());
-        for (name, value) in &items {
-            let value = self.typed(value.clone())?;
-            fields.push(Field::new(name, value.ty, true));
-            args.push(value.expr);
-        }
-        let ty = DataType::Struct(fields.into());
-        args.insert(0, null(&ty)?);
-        Ok(Typed { expr: internal("eddy_row", args), ty, flavor: Flavor::Row(items.into_iter().map(|(_, value)| value).collect()) })
+        let typed = items.iter().map(|(name, value)| Ok((name.clone(), self.typed(value.clone())?))).collect::<Result<_>>()?;
+        Ok(Typed { flavor: Flavor::Row(items.into_iter().map(|(_, value)| value).collect()), ..row_of(typed)? })
     }
 
     pub fn fields(&mut self, row: Typed) -> Result<Vec<(String, Typed)>> {
-        let DataType::Struct(fields) = &row.ty else {
-            return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("type {} is not composite", pg_types::name(&row.ty))));
+        field_values(&row)
+    }
+
+    /// A field of a JSON object as a value of a type.
+    pub fn json_field(&mut self, object: Typed, name: &str, to: &DataType) -> Result<Typed> {
+        let key = vec![object, Typed::literal(name)];
+        if *to != JSONB && !to.is_nested() {
+            return self.call("->>", key).and_then(|text| self.convert(text, to));
+        }
+        let json = self.call("->", key).and_then(|json| self.call("nullif", vec![json, Typed::untyped(Some("null"))]))?;
+        let value = match to {
+            DataType::Struct(_) => self.populated(Typed::new(null(to)?, to.clone()), json)?,
+            DataType::List(element) if *element.data_type() == JSONB => self.call("eddy_jsonb_array_elements", vec![json])?,
+            DataType::List(element) if element.data_type().is_nested() => {
+                return Err(unsupported(format!("reading {} from JSON", pg_types::name(to))));
+            }
+            DataType::List(_) => self.call("eddy_jsonb_array_elements_text", vec![json])?,
+            _ => json,
         };
-        let value = |at: usize, ty: &DataType| match &row.flavor {
-            Flavor::Row(values) => Ok::<_, Error>(values[at].clone()),
-            _ => Ok(Typed::new(internal("eddy_field", vec![null(ty)?, row.expr.clone(), lit(at as i32)]), ty.clone())),
-        };
-        fields.iter().enumerate().map(|(at, field)| Ok((field.name().clone(), value(at, field.data_type())?))).collect()
+        self.convert(value, to)
+    }
+
+    /// `jsonb_populate_record`: a row with the fields replaced that an object has.
+    pub(super) fn populated(&mut self, base: Typed, json: Typed) -> Result<Typed> {
+        let (json, base) = (self.convert(json, &JSONB)?, base.into_whole());
+        let mut fields = field_values(&base)?;
+        for (name, value) in &mut fields {
+            let given = super::enums::checked(self.json_field(json.clone(), name, &value.ty)?.declared_as(value.declared()))?;
+            let is_given = self.call("?", vec![json.clone(), Typed::literal(name.as_str())])?;
+            value.expr = super::when(is_given.expr, given.expr, Some(value.expr.clone()));
+        }
+        // Listing the keys fails for anything but an object.
+        let is_null = self.call("eddy_jsonb_object_keys", vec![json])?.expr.is_null();
+        Typed { expr: super::when(is_null, base.expr, Some(row_of(fields)?.expr)), ..base }.within_limits()
     }
 
     pub fn field(&mut self, row: Typed, name: &str) -> Result<Typed> {
@@ -62,13 +102,15 @@ impl QueryBinder<'_> {
             return Ok(Typed::untyped(Some("{}")));
         }
         let elements = self.unify("ARRAY", elements)?;
-        let ty = DataType::new_list(elements[0].ty.clone(), true);
-        Ok(Typed::new(internal("eddy_array", elements.into_iter().map(|element| element.expr).collect()), ty))
+        let (ty, declared) = (DataType::new_list(elements[0].ty.clone(), true), elements[0].declared());
+        Ok(Typed::new(internal("eddy_array", elements.into_iter().map(|element| element.expr).collect()), ty).declared_as(declared))
     }
 
     /// The elements of all dimensions as one array.
     pub(super) fn flattened(&mut self, mut array: Typed) -> Result<Typed> {
-        while let (Some(DataType::List(_)), Some(flatten)) = (array.element_type(), registry::scalar("flatten")) {
+        while let (Some(DataType::List(_)), Some(flatten)) =
+            (array.element_type().filter(|element| map::parts(element).is_none()), registry::scalar("flatten"))
+        {
             array = self.apply(&flatten, vec![array])?;
         }
         Ok(array)
@@ -136,6 +178,7 @@ impl QueryBinder<'_> {
             };
             let index = self.expr(index)?;
             value = match (&value.ty, index.text()) {
+                (ty, _) if map::parts(ty).is_some() => self.map_function("map_access", &[value, index])?,
                 (DataType::List(_), _) => {
                     self.array_index(index, &value).and_then(|index| self.call("eddy_element", vec![value, index]))?
                 }
@@ -166,7 +209,8 @@ impl QueryBinder<'_> {
                     let empty = Typed::untyped(Some(if index.ty.is_integer() { "[]" } else { "{}" }));
                     let whole = self.call("coalesce", vec![whole, empty])?;
                     let args = vec![whole, self.json_path(index)?, self.call("coalesce", vec![new, Typed::untyped(Some("null"))])?];
-                    self.call("jsonb_set", args)?
+                    self.call("eddy_jsonb_padded", args[..2].to_vec())
+                        .and_then(|padded| self.call("jsonb_set", [&[padded], &args[1..]].concat()))?
                 } else {
                     let (index, new) = (self.array_index(index, &whole)?, self.array(vec![new])?);
                     self.call("eddy_assign_slice", vec![whole, index.clone(), index, new])?
@@ -179,7 +223,12 @@ impl QueryBinder<'_> {
                 self.call("eddy_assign_slice", vec![whole, first, last, new])?
             }
             AccessExpr::Subscript(_) => return Err(not_subscriptable(&whole.ty)),
-            AccessExpr::Dot(_) => return Err(unsupported("assignment to a field")),
+            AccessExpr::Dot(Sql::Identifier(name)) => {
+                let new = self.field(whole.clone(), &folded(name)).and_then(|old| self.with_part(old, rest, part, column))?;
+                let fields = field_values(&whole)?.into_iter();
+                row_of(fields.map(|(field, old)| (field.clone(), if field == folded(name) { new.clone() } else { old })).collect())?
+            }
+            AccessExpr::Dot(other) => return Err(unsupported(format!("assignment to {other}"))),
         };
         changed.within_limits()
     }

@@ -6,8 +6,10 @@ mod calls;
 mod coercion;
 mod comparisons;
 mod containers;
+mod enums;
 mod frames;
 mod literals;
+mod maps;
 mod operators;
 mod set_functions;
 mod sql_functions;
@@ -17,6 +19,7 @@ mod windows;
 
 pub(super) use aggregates::aggregate_call;
 pub(super) use calls::{call_syntax, plain_arguments};
+pub(super) use enums::{order_key, ranked_type};
 pub(super) use sql_functions::FunctionFrame;
 pub(super) use value::{Flavor, Typed, constant, equality_key, null, sort_key, when};
 pub(crate) use value::{pack, unpack};
@@ -70,8 +73,9 @@ impl QueryBinder<'_> {
             }
             Sql::Interval(interval) => self.interval(interval),
             Sql::Cast { kind, expr, data_type, array, format } => {
-                refuse(&[(*array, "CAST ... ARRAY"), (format.is_some(), "CAST ... FORMAT")])?;
-                self.cast_syntax(kind, expr, data_type)
+                refuse(&[(format.is_some(), "CAST ... FORMAT")])?;
+                let list = array.then(|| ast::DataType::Array(ast::ArrayElemTypeDef::SquareBracket(Box::new(data_type.clone()), None)));
+                self.cast_syntax(kind, expr, list.as_ref().unwrap_or(data_type))
             }
             Sql::Collate { expr, collation } => match path(collation)?.pop().unwrap_or_default() {
                 name if BINARY_COLLATIONS.contains(&name.as_str()) => self.expr(expr),
@@ -147,6 +151,7 @@ impl QueryBinder<'_> {
                 let args = self.exprs([expr.as_ref()].into_iter().chain(trim_what.as_deref()).chain(trim_characters.iter().flatten()))?;
                 self.call(name, args)
             }
+            Sql::Map(ast::Map { entries }) => self.map_constructor(entries),
             Sql::IsNormalized { .. } => Err(unsupported("IS NORMALIZED")),
             Sql::Wildcard(_) | Sql::GroupingSets(_) | Sql::Cube(_) | Sql::Rollup(_) | Sql::Prefixed { .. } => {
                 Err(Error::user(SqlState::SYNTAX_ERROR, format!("syntax error at or near \"{node}\"")))

@@ -81,10 +81,17 @@ impl QueryBinder<'_> {
         if let Some(op) = comparison(symbol) {
             return self.compare(op, left, right).map(Typed::boolean);
         }
-        if let Some(op) = Arithmetic::ALL.into_iter().find(|op| op.symbol() == symbol && left.ty != JSONB) {
+        let is_overloaded = left.ty == JSONB || [&left.ty, &right.ty].into_iter().any(eddyline_types::network::is_network);
+        if let Some(op) = Arithmetic::ALL.into_iter().find(|op| op.symbol() == symbol && !is_overloaded) {
             return self.arithmetic(op, left, right);
         }
         match symbol {
+            "||" if left.is_untyped() && right.element_type().is_some() => {
+                self.convert(left, &right.ty).and_then(|left| self.call(symbol, vec![left, right]))
+            }
+            "||" if right.is_untyped() && left.element_type().is_some() => {
+                self.convert(right, &left.ty).and_then(|right| self.call(symbol, vec![left, right]))
+            }
             "OVERLAPS" => self.overlaps(left, right),
             "~~" | "~~*" | "!~~" | "!~~*" => {
                 if ![&left, &right].iter().all(|side| side.is_untyped() || side.ty.is_string() || side.ty == DataType::Binary) {
@@ -113,6 +120,9 @@ impl QueryBinder<'_> {
         let types = (type_of(&left, &right), type_of(&right, &left));
         let resolved = resolve(op, &types.0, &types.1).ok_or_else(|| no_operator(&left.ty, op.symbol(), &right.ty))?;
         (left, right) = (self.convert(left, &types.0)?, self.convert(right, &types.1)?);
+        if op == Arithmetic::Power && resolved.result == DataType::Float64 {
+            return self.converted(vec![left, right], &DataType::Float64).and_then(|both| self.call("power", both));
+        }
         if let (Arithmetic::Divide, Some(dividend), Some(divisor)) = (op, left.expr.as_literal(), right.expr.as_literal())
             && let Some(quotient) = constant_quotient(dividend, divisor)
         {
@@ -138,7 +148,14 @@ impl QueryBinder<'_> {
             let end = if matches!(end.ty, DataType::Interval(_)) { self.operator("+", start.clone(), end)? } else { end };
             ends.extend([start, end]);
         }
-        self.call("overlaps", ends)
+        let ends = self.unify("OVERLAPS", ends)?;
+        // A period with one NULL end starts at the other one, and certainly overlaps if that lies inside the other period.
+        let mut is_inside = super::null(&DataType::Boolean)?;
+        for (own, other) in [(&ends[..2], &ends[2..]), (&ends[2..], &ends[..2])] {
+            let (start, low) = (self.call("least", own.to_vec())?.expr, self.call("least", other.to_vec())?.expr);
+            is_inside = is_inside.or(start.clone().gt(low).and(start.lt(self.call("greatest", other.to_vec())?.expr)));
+        }
+        self.call("overlaps", ends).and_then(|known| self.call("coalesce", vec![known, Typed::boolean(is_inside)]))
     }
 
     pub(super) fn like(

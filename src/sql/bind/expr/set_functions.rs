@@ -13,7 +13,8 @@ impl QueryBinder<'_> {
     /// One row for each element of an array.
     pub fn elements(&mut self, name: &str, array: Typed) -> Result<Typed> {
         let element = array.element_type().cloned().ok_or_else(|| unknown(name, std::slice::from_ref(&array.ty)))?;
-        self.hoist(self.levels.len() - 1, CallKind::SetReturning, name, array.expr, element)
+        self.hoist(self.levels.len() - 1, CallKind::SetReturning, name, array.expr.clone(), element)
+            .map(|value| value.declared_as(array.declared()))
     }
 
     /// The row number of the set-returning calls so far.
@@ -49,6 +50,10 @@ impl QueryBinder<'_> {
                     vec![("key".into(), self.call("jsonb_object_keys", take(args))?), ("value".into(), self.elements("value", values)?)];
                 return self.row(columns).map(Some);
             }
+            "jsonb_populate_recordset" | "json_populate_recordset" if args.len() == 2 => {
+                let object = self.call("jsonb_array_elements", vec![args.remove(1)])?;
+                return self.populated(args.remove(0), object).map(Some);
+            }
             "jsonb_path_query" => {
                 *args = vec![self.call("jsonb_path_query_array", take(args))?];
                 "eddy_jsonb_array_elements"
@@ -60,6 +65,12 @@ impl QueryBinder<'_> {
             "string_to_table" => "string_to_array",
             "regexp_split_to_table" => "regexp_split_to_array",
             "regexp_matches" => "eddy_regexp_matches",
+            "generate_subscripts" if args.len() == 3 => {
+                let (is_reversed, length) = (self.convert(args.remove(2), &DataType::Boolean)?, self.call("array_length", args.clone())?);
+                let index = self.call(name, take(args))?.expr;
+                let from_end = length.expr - index.clone() + Typed::literal(1).expr;
+                return Ok(Some(Typed::new(super::when(is_reversed.expr, from_end, Some(index)), DataType::Int32)));
+            }
             "generate_subscripts" => "eddy_subscripts",
             _ => return Ok(None),
         };

@@ -81,7 +81,7 @@ impl QueryBinder<'_> {
             Returns::Rows(columns) => columns.clone(),
             Returns::Value(ty) => vec![(function.name.clone(), ty.clone())],
         };
-        if matches!(function.returns, Returns::Value(_)) && rows.plan.max_rows().is_none_or(|rows| rows > 1) {
+        if matches!(function.returns, Returns::Value(_)) && !plans::has_at_most_one_row(&rows.plan) {
             let input = Arc::new(plans::sort(rows.plan, self.rely_on(&std::mem::take(&mut rows.order))));
             rows.plan = LogicalPlan::Limit(Limit { skip: None, fetch: Some(Box::new(lit(1i64))), input });
         }

@@ -8,6 +8,8 @@ use datafusion::scalar::ScalarValue;
 use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::walk::Walk;
 use eddyline_expr::{CompiledExpr, functions, intervals, ordering};
+use eddyline_protocol::declared::DeclaredType;
+use eddyline_protocol::{ColumnDef, TextLength};
 use eddyline_types::Result;
 use sqlparser::ast::{OrderByExpr, OrderByOptions};
 use std::rc::Rc;
@@ -36,6 +38,18 @@ pub(crate) enum Flavor {
     Vector,
     /// A row constructor with its fields as written.
     Row(Rc<[Typed]>),
+    /// An enum or a composite value, or an array of them.
+    Declared(Arc<DeclaredType>),
+}
+
+impl Flavor {
+    pub fn of(column: &ColumnDef) -> Flavor {
+        match (&column.declared, column.length) {
+            (Some(declared), _) if declared.precision.is_none() => Flavor::Declared(declared.clone()),
+            (_, Some(TextLength { chars, blanks_ignored: true })) => Flavor::Char(chars),
+            _ => Flavor::Plain,
+        }
+    }
 }
 
 impl Typed {
@@ -75,7 +89,42 @@ impl Typed {
     }
 
     pub fn element_type(&self) -> Option<&DataType> {
-        if let DataType::List(element) = &self.ty { Some(element.data_type()) } else { None }
+        if let (DataType::List(element), None) = (&self.ty, eddyline_types::map::parts(&self.ty)) {
+            Some(element.data_type())
+        } else {
+            None
+        }
+    }
+
+    pub fn declared(&self) -> Option<Arc<DeclaredType>> {
+        match &self.flavor {
+            Flavor::Declared(declared) => Some(declared.clone()),
+            Flavor::Row(values) if values.iter().any(|value| !matches!(value.flavor, Flavor::Plain)) => Some(Arc::new(DeclaredType {
+                fields: values.iter().map(|value| value.definition("")).collect(),
+                ..DeclaredType::default()
+            })),
+            _ => None,
+        }
+    }
+
+    /// A column for such values: the inverse of [`Flavor::of`].
+    pub fn definition(&self, name: &str) -> ColumnDef {
+        let length = if let Flavor::Char(chars @ 1..) = self.flavor { Some(TextLength { chars, blanks_ignored: true }) } else { None };
+        ColumnDef { length, declared: self.declared(), ..ColumnDef::new(name, self.ty.clone()) }
+    }
+
+    /// With the declared type of another value, or of its elements.
+    pub fn declared_as(self, declared: Option<Arc<DeclaredType>>) -> Self {
+        Typed { flavor: declared.map_or(self.flavor, Flavor::Declared), ..self }
+    }
+
+    /// A row constructor as an ordinary composite value.
+    pub fn into_whole(self) -> Self {
+        if let Flavor::Row(_) = self.flavor {
+            Typed { flavor: self.declared().map_or(Flavor::Plain, Flavor::Declared), ..self }
+        } else {
+            self
+        }
     }
 
     pub fn negated_if(self, negated: bool) -> Self {
@@ -127,7 +176,7 @@ pub(crate) fn sort_key(value: Typed, item: &OrderByExpr) -> Result<SortExpr> {
     let OrderByExpr { expr: _, options: OrderByOptions { asc, nulls_first }, with_fill } = item;
     refuse(&[(with_fill.is_some(), "WITH FILL")])?;
     let ascending = asc.unwrap_or(true);
-    Ok(equality_key(value).sort(ascending, nulls_first.unwrap_or(!ascending)))
+    Ok(super::order_key(value)?.sort(ascending, nulls_first.unwrap_or(!ascending)))
 }
 
 /// The value of an expression that is the same in every execution.

@@ -71,9 +71,10 @@ impl QueryBinder<'_> {
             }
             _ => return Err(mismatch),
         };
+        let flavor = args.first().map_or(super::Flavor::Plain, |value| value.clone().into_whole().flavor);
         let (function, args) = (registry::window(name).ok_or(mismatch)?, args.into_iter().map(|arg| arg.expr).collect());
         let value = self.over_frames(function.into(), args, ty, &window, None, syntax.ignores_nulls)?;
-        if name == "ntile" { self.convert(value, &DataType::Int32) } else { self.in_sql_type(value) }
+        if name == "ntile" { self.convert(value, &DataType::Int32) } else { self.in_sql_type(Typed { flavor, ..value }) }
     }
 
     pub(super) fn over_frames(

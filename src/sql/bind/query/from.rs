@@ -138,9 +138,7 @@ impl QueryBinder<'_> {
         let visible = rows.columns.into_iter().zip(&relation.columns).filter_map(|(column, definition)| {
             let name =
                 if shows_hidden { &definition.name } else { definition.name_for(self.binder.viewing).filter(|_| !definition.hidden)? };
-            let flavor =
-                definition.length.filter(|length| length.blanks_ignored).map_or(Flavor::Plain, |length| Flavor::Char(length.chars));
-            Some(ScopeColumn { name: name.to_owned(), flavor, ..column })
+            Some(ScopeColumn { name: name.to_owned(), flavor: Flavor::of(definition), ..column })
         });
         rows.columns = visible.collect();
         let mut item = FromItem::named(rows, name);

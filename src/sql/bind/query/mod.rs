@@ -206,8 +206,7 @@ impl<'b> QueryBinder<'b> {
         let (mut computed, mut columns) = (Vec::new(), Vec::new());
         for (name, value) in items {
             let untyped = value.is_untyped().then(|| Box::new(value.clone()));
-            let Typed { expr, ty, flavor } = self.typed(value)?;
-            let flavor = if let Flavor::Row(_) = flavor { Flavor::Plain } else { flavor };
+            let Typed { expr, ty, flavor } = self.typed(value)?.into_whole();
             let column = self.fresh(&name);
             computed.push((expr, column.clone()));
             columns.push(ScopeColumn { name, column, ty, flavor, untyped });
@@ -235,7 +234,7 @@ impl<'b> QueryBinder<'b> {
         if source == OrderSource::Clause || (source == OrderSource::Inherited && !self.binder.for_view) {
             rows.plan = plans::sort(rows.plan, keys);
         }
-        if rows.columns.iter().all(|column| matches!(column.flavor, Flavor::Plain | Flavor::Char(_))) {
+        if rows.columns.iter().all(|column| matches!(column.flavor, Flavor::Plain | Flavor::Char(_) | Flavor::Declared(_))) {
             return Ok(rows);
         }
         let items = rows.items().into_iter().map(|(name, value)| Ok((name, self.displayed(value)?))).collect::<Result<_>>()?;

@@ -2,7 +2,7 @@
 
 use super::scope::{CallKind, FromItem, HoistedCall, NameScope, find_column};
 use super::{OrderSource, QueryBinder, RowOrder, RowSet, plans, refuse, unsupported};
-use crate::bind::expr::{Typed, equality_key, sort_key};
+use crate::bind::expr::{Typed, order_key, sort_key};
 use crate::bind::names::{folded, path};
 use crate::bind::output;
 use crate::parse::{MAX_ITEMS, spread};
@@ -196,7 +196,7 @@ impl QueryBinder<'_> {
             None | Some(ast::Distinct::All | ast::Distinct::Distinct) => Ok(Vec::new()),
             Some(ast::Distinct::On(list)) => {
                 let keys =
-                    list.iter().map(|expr| self.output_or_expr(expr, "DISTINCT ON").map(equality_key)).collect::<Result<Vec<_>>>()?;
+                    list.iter().map(|expr| self.output_or_expr(expr, "DISTINCT ON").and_then(order_key)).collect::<Result<Vec<_>>>()?;
                 let leading: Vec<&Expr> = order.iter().map(|key| &key.expr).take_while(|key| keys.contains(key)).collect();
                 if leading.len() < order.len() && !keys.iter().all(|key| leading.contains(&key)) {
                     return invalid("SELECT DISTINCT ON expressions must match initial ORDER BY expressions");
@@ -225,7 +225,7 @@ impl QueryBinder<'_> {
         if self.level().calls.iter().all(|call| call.kind != CallKind::SetReturning) {
             return Ok(plan);
         }
-        if order.source == OrderSource::None && plan.max_rows() == Some(1) {
+        if order.source == OrderSource::None && plans::has_at_most_one_row(&plan) {
             order.source = OrderSource::Function;
         }
         if order.source == OrderSource::Inherited || (order.source == OrderSource::Function && self.inference.numbers_rows) {

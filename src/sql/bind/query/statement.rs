@@ -19,6 +19,8 @@ pub(crate) struct Planned {
     pub plan: LogicalPlan,
     /// Output names as Postgres gives them; may repeat.
     pub names: Vec<String>,
+    /// The declared types of the output.
+    pub types: Vec<eddyline_protocol::ColumnDef>,
     /// Types of the parameters.
     pub parameters: Vec<DataType>,
 }
@@ -43,7 +45,12 @@ impl Binder<'_> {
 
     pub(crate) fn planned(&self, rows: super::RowSet, parameters: Vec<DataType>) -> Result<Planned> {
         let names = rows.columns.iter().map(|column| column.name.clone()).collect();
-        Ok(Planned { plan: self.decorrelated(rows.into_plan()?)?, names, parameters })
+        let types = rows.columns.iter().map(|column| column.value().definition(&column.name)).collect();
+        let plan = self.decorrelated(rows.into_plan()?)?;
+        if self.for_view {
+            super::plans::visit_plan(&plan, &mut |part| self.reads.borrow_mut().extend(crate::bind::expr::ranked_type(part)));
+        }
+        Ok(Planned { plan, names, types, parameters })
     }
 
     /// Turns subqueries into joins. The batch engine runs uncorrelated scalar subqueries itself.

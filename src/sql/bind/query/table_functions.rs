@@ -5,7 +5,7 @@ use super::scope::{FromItem, ScopeColumn};
 use super::{OrderSource, QueryBinder, RowOrder, RowSet, plans, refuse, unsupported};
 use crate::bind::expr::{Typed, call_syntax, constant, plain_arguments};
 use crate::bind::names::folded;
-use crate::bind::{output, types};
+use crate::bind::output;
 use crate::parse::marks;
 use arrow::datatypes::DataType;
 use datafusion::catalog::{TableFunction, TableFunctionArgs};
@@ -96,14 +96,7 @@ impl QueryBinder<'_> {
         let mut items = Vec::new();
         for ast::TableAliasColumnDef { name, data_type } in columns {
             let (name, to) = (folded(&name), data_type.ok_or_else(missing)?);
-            let key = vec![object.clone(), Typed::literal(name.as_str())];
-            let value = match types::arrow_type(&to)? {
-                ty if ty == JSONB || ty.is_nested() => {
-                    let json = self.call("->", key).and_then(|json| self.call("nullif", vec![json, Typed::untyped(Some("null"))]))?;
-                    if ty == JSONB { json } else { self.call("eddy_jsonb_array_elements_text", vec![json])? }
-                }
-                _ => self.call("->>", key)?,
-            };
+            let value = self.json_field(object.clone(), &name, &self.binder.declared_type("", &to)?.data_type)?;
             items.push((name, self.cast(value, &to)?));
         }
         if items.is_empty() { Err(missing()) } else { Ok(items) }

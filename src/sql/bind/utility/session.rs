@@ -33,6 +33,8 @@ pub(crate) fn bind_session(binder: &Binder<'_>, statement: &Statement) -> Result
             let values = parameters.iter().map(|p| constant(binder, p)).collect::<Result<_>>()?;
             Ok(Bound::Execute { name: binder.qualified(name)?.name, values })
         }
+        Statement::CreateType { name, representation } => crate::bind::ddl::user_types::bind_create(binder, name, representation.as_ref()),
+        Statement::AlterType(alter) => crate::bind::ddl::user_types::bind_alter(binder, alter),
         Statement::CreateFunction(create) => functions::bind_create(binder, create),
         Statement::DropFunction(drop) => functions::bind_drop(binder, drop),
         Statement::Discard { object_type } => Ok(match object_type {

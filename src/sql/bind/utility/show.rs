@@ -7,7 +7,7 @@ use arrow::datatypes::{DataType, Field, Schema};
 use datafusion::common::DFSchema;
 use datafusion::logical_expr::{EmptyRelation, Expr, LogicalPlan, LogicalPlanBuilder, lit};
 use eddyline_expr::bound::BoundQuery;
-use eddyline_expr::{errors::from_datafusion, pg_types};
+use eddyline_expr::errors::from_datafusion;
 use eddyline_protocol::Relation;
 use eddyline_types::{Error, Result, SqlState};
 use regex::Regex;
@@ -84,7 +84,7 @@ fn describe(relation: &Relation) -> Vec<Vec<String>> {
             if let Some(generated) = &c.generated {
                 notes.push(format!("generated always as ({generated})"));
             }
-            vec![c.name.clone(), pg_types::name(&c.data_type), "false".to_string(), notes.join(", ")]
+            vec![c.name.clone(), c.type_name(), "false".to_string(), notes.join(", ")]
         })
         .collect();
     let key: Vec<&str> =

@@ -1,0 +1,84 @@
+//! What a column's declared type says beyond its Arrow type: enum labels, the fields of a composite type, a precision.
+//!
+//! Each column has a copy of its type's definition, so writers and the binder need no lookup. The type itself is a relation with
+//! one hidden column.
+
+use crate::{Catalog, ColumnDef};
+use arrow::datatypes::DataType;
+use eddyline_types::{ObjectId, sql_types};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+/// For an array, this describes the elements.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeclaredType {
+    /// Set for a type of CREATE TYPE.
+    pub id: Option<ObjectId>,
+    /// That type's name as SQL, with its schema unless that is the default one.
+    pub name: String,
+    /// The labels of an enum, in order.
+    pub labels: Option<Vec<String>>,
+    /// The fields of a composite type.
+    pub fields: Vec<ColumnDef>,
+    /// Fractional digits of the seconds, if fewer than 6.
+    pub precision: Option<u8>,
+}
+
+impl DeclaredType {
+    /// Whether a test holds for the type or that of a field at any depth.
+    pub fn has(&self, test: &dyn Fn(&DeclaredType) -> bool) -> bool {
+        test(self) || self.fields.iter().flat_map(|field| &field.declared).any(|inner| inner.has(test))
+    }
+
+    /// Whether it is or contains an enum.
+    pub fn has_enum(&self) -> bool {
+        self.has(&|declared| declared.labels.is_some())
+    }
+}
+
+impl ColumnDef {
+    /// Its type as DESCRIBE shows it.
+    pub fn type_name(&self) -> String {
+        match self.declared.as_ref().filter(|declared| declared.id.is_some()) {
+            Some(named) => format!("{}{}", named.name, if matches!(self.data_type, DataType::List(_)) { "[]" } else { "" }),
+            None => sql_types::sql_name(&self.data_type),
+        }
+    }
+
+    /// Whether its type is or contains a type of CREATE TYPE.
+    pub fn uses_type(&self, id: ObjectId) -> bool {
+        self.declared.as_ref().is_some_and(|declared| declared.has(&|inner| inner.id == Some(id)))
+    }
+}
+
+fn set_labels(columns: &mut [ColumnDef], id: Option<ObjectId>, labels: &[String]) {
+    for declared in columns.iter_mut().flat_map(|column| &mut column.declared).map(Arc::make_mut) {
+        if declared.id == id {
+            declared.labels = Some(labels.to_vec());
+        }
+        set_labels(&mut declared.fields, id, labels);
+    }
+}
+
+impl Catalog {
+    /// The labels of an enum type.
+    pub fn labels(&self, id: ObjectId) -> Option<&Vec<String>> {
+        self.relations.get(&id)?.columns.first()?.declared.as_ref()?.labels.as_ref()
+    }
+
+    /// Sets the labels of an enum type and of all columns of that type.
+    pub fn set_labels(&mut self, id: ObjectId, labels: &[String]) {
+        for relation in self.relations.values_mut().filter(|r| r.id == id || r.columns.iter().any(|column| column.uses_type(id))) {
+            // The type's own column was made before it had an id.
+            let wanted = Some(id).filter(|id| *id != relation.id);
+            set_labels(&mut Arc::make_mut(relation).columns, wanted, labels);
+        }
+    }
+
+    /// Whether the columns' copies of their types are those in the catalog.
+    pub fn has_types_of(&self, columns: &[ColumnDef]) -> bool {
+        let is_stale =
+            |copy: &DeclaredType| copy.id.is_some_and(|id| !self.relations.contains_key(&id) || self.labels(id) != copy.labels.as_ref());
+        !columns.iter().flat_map(|column| &column.declared).any(|declared| declared.has(&is_stale))
+    }
+}

@@ -1,0 +1,88 @@
+//! Types in the system catalog: the rows of user-defined ones in `pg_type` and `pg_enum`, and the names of all.
+
+use super::functions::{fallible, number, string};
+use super::rights::role_oid;
+use super::table::{Rows, flag, int, text};
+use super::{Origin, postgres};
+use arrow::datatypes::DataType;
+use datafusion::logical_expr::ScalarUDF;
+use eddyline_protocol::{Catalog, ColumnDef, Relation, RelationKind};
+use eddyline_types::{Result, sql_types};
+
+/// Added to the object id of a user-defined type, gives that of its array type.
+const ARRAY_OFFSET: i32 = 500_000_000;
+
+fn user_types(catalog: &Catalog) -> impl Iterator<Item = &Relation> {
+    catalog.relations.values().map(AsRef::as_ref).filter(|relation| relation.kind == RelationKind::Type)
+}
+
+/// The user-defined type of a column or of its elements.
+pub(super) fn of_column<'c>(catalog: &'c Catalog, column: &ColumnDef) -> Option<&'c Relation> {
+    catalog.relations.get(&column.declared.as_ref()?.id?).map(AsRef::as_ref)
+}
+
+pub(super) fn oid_of_column(catalog: &Catalog, column: &ColumnDef) -> Option<i32> {
+    Some(postgres::oid(of_column(catalog, column)?) + if matches!(column.data_type, DataType::List(_)) { ARRAY_OFFSET } else { 0 })
+}
+
+pub(super) fn rows(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
+    let namespaces = postgres::namespaces(catalog);
+    for relation in user_types(catalog) {
+        let oid = postgres::oid(relation);
+        let (kind, category, class) = if catalog.labels(relation.id).is_some() { ("e", "E", 0) } else { ("c", "C", oid) };
+        let common = [
+            ("tableoid", int(postgres::system_oid("pg_type").unwrap_or(0))),
+            ("typnamespace", int(postgres::namespace_oid(&namespaces, &relation.schema_name))),
+            ("typowner", int(role_oid(catalog, &relation.owner))),
+            ("typlen", int(-1)),
+            ("typisdefined", flag(true)),
+            ("typnotnull", flag(false)),
+            ("typdelim", text(",")),
+            ("typbasetype", int(0)),
+            ("typcollation", int(0)),
+            ("typtypmod", int(-1)),
+        ];
+        let names = ["oid", "typname", "typtype", "typcategory", "typrelid", "typelem", "typarray"];
+        for values in [
+            [int(oid), text(&relation.name), text(kind), text(category), int(class), int(0), int(oid + ARRAY_OFFSET)],
+            [int(oid + ARRAY_OFFSET), text(format!("_{}", relation.name)), text("b"), text("A"), int(0), int(oid), int(0)],
+        ] {
+            rows.push(&names.into_iter().zip(values).chain(common.clone()).collect::<Vec<_>>())?;
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn labels(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
+    let all = user_types(catalog).flat_map(|of| catalog.labels(of.id).into_iter().flatten().zip(1..).map(move |label| (of, label)));
+    all.zip(1..).try_for_each(|((of, (label, rank)), oid)| {
+        rows.push(&[("oid", int(oid)), ("enumtypid", int(postgres::oid(of))), ("enumsortorder", int(rank)), ("enumlabel", text(label))])
+    })
+}
+
+/// The name of a type that datafusion-pg-catalog's `format_type` does not know.
+fn name(catalog: &Catalog, oid: i32) -> Option<String> {
+    let builtin = sql_types::from_oid(oid as u32).map(|of| sql_types::sql_name(&of));
+    let builtin = builtin.filter(|name| name.starts_with("inet") || name.starts_with("cidr") || name == "interval[]");
+    let element = postgres::relation_of(catalog, oid % ARRAY_OFFSET).and_then(|of| of.columns.first()?.declared.as_ref());
+    let record = (oid as u32 == sql_types::PG_RECORD.oid).then(|| "record".to_owned());
+    builtin.or(record).or_else(|| Some(format!("{}{}", element?.name, if oid > ARRAY_OFFSET { "[]" } else { "" })))
+}
+
+fn oid(catalog: &Catalog, name: &str) -> Option<i32> {
+    let builtin = sql_types::parse_name(name.trim_start_matches("pg_catalog.")).map(|of| sql_types::oid(&of) as i32);
+    builtin
+        .or_else(|| user_types(catalog).find(|of| of.name == name || name == format!("{}.{}", of.schema_name, of.name)).map(postgres::oid))
+}
+
+pub(super) fn functions(origin: &Origin) -> [ScalarUDF; 2] {
+    let (names, oids) = (origin.view.clone(), origin.view.clone());
+    [
+        fallible("eddy_type_name", DataType::Utf8, move |row| {
+            Ok(number(row.first()).and_then(|oid| name(&names.catalog(), oid as i32)).map(text))
+        }),
+        fallible("to_regtype", DataType::Int32, move |row| {
+            Ok(string(row.first()).and_then(|name| oid(&oids.catalog(), &name.replace('"', ""))).map(int))
+        }),
+    ]
+}

@@ -1,0 +1,124 @@
+//! CREATE TYPE and ALTER TYPE: enums and composite types.
+
+use crate::Bound;
+use crate::bind::names::{folded, quoted};
+use crate::bind::query::{refuse, unsupported};
+use crate::bind::{Binder, declared};
+use arrow::datatypes::DataType;
+use eddyline_protocol::catalog::{CatalogChange, DEFAULT_SCHEMA};
+use eddyline_protocol::declared::DeclaredType;
+use eddyline_protocol::{ColumnDef, Relation, RelationKind};
+use eddyline_types::{Error, Result, SqlState};
+use sqlparser::ast::{self, AlterTypeAddValuePosition as Position, UserDefinedTypeRepresentation as Representation};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// As in PostgreSQL.
+const MAX_LABEL_BYTES: usize = 63;
+
+fn checked(labels: Vec<String>) -> Result<Vec<String>> {
+    let mut seen = BTreeSet::new();
+    for label in &labels {
+        if label.len() > MAX_LABEL_BYTES {
+            let error = Error::user(SqlState("42602"), format!("invalid enum label \"{label}\""));
+            return Err(error.with_detail(format!("Labels must be {MAX_LABEL_BYTES} bytes or less.")));
+        }
+        if !seen.insert(label) {
+            return Err(Error::user(SqlState::DUPLICATE_OBJECT, format!("enum label \"{label}\" already exists")));
+        }
+    }
+    Ok(labels)
+}
+
+fn display_name(relation: &Relation) -> String {
+    let is_plain =
+        |name: &str| name.bytes().enumerate().all(|(at, b)| b.is_ascii_lowercase() || b == b'_' || (at > 0 && b.is_ascii_digit()));
+    let [schema, name] = [&relation.schema_name, &relation.name].map(|name| if is_plain(name) { name.clone() } else { quoted(name) });
+    if schema == DEFAULT_SCHEMA { name } else { format!("{schema}.{name}") }
+}
+
+pub(crate) fn bind_create(binder: &Binder<'_>, name: &ast::ObjectName, representation: Option<&Representation>) -> Result<Bound> {
+    let mut column = match representation {
+        Some(Representation::Enum { labels }) => {
+            let labels = Some(checked(labels.iter().map(|label| label.value.clone()).collect())?);
+            ColumnDef { declared: Some(Arc::new(DeclaredType { labels, ..DeclaredType::default() })), ..ColumnDef::new("", DataType::Utf8) }
+        }
+        Some(Representation::Composite { attributes }) => {
+            let field = |ast::UserDefinedTypeCompositeAttributeDef { name, data_type, collation }: &_| {
+                refuse(&[(Option::is_some(collation), "COLLATE in a type")]).and_then(|()| binder.declared_type(&folded(name), data_type))
+            };
+            declared::composite(attributes.iter().map(field).collect::<Result<_>>()?)?
+        }
+        Some(Representation::Range { .. }) => return Err(unsupported("a range type")),
+        Some(Representation::SqlDefinition { .. }) | None => return Err(unsupported("a base type")),
+    };
+    let mut relation = match binder.new_named(name, RelationKind::Type, false) {
+        Ok(Ok(relation)) => relation,
+        Err(error) if error.sqlstate() != SqlState::DUPLICATE_TABLE => return Err(error),
+        _ => return Err(Error::user(SqlState::DUPLICATE_OBJECT, format!("type \"{}\" already exists", binder.qualified(name)?.name))),
+    };
+    refuse(&[(relation.is_temporary(), "a temporary type")])?;
+    Arc::make_mut(column.declared.get_or_insert_default()).name = display_name(&relation);
+    relation.columns = vec![ColumnDef { hidden: true, ..column }];
+    Ok(super::create::created(relation, None, false, Vec::new()))
+}
+
+pub(crate) fn bind_alter(binder: &Binder<'_>, alter: &ast::AlterType) -> Result<Bound> {
+    const TAG: &str = "ALTER TYPE";
+    let ast::AlterType { name, operation } = alter;
+    let ast::AlterTypeOperation::AddValue(ast::AlterTypeAddValue { if_not_exists, value, position }) = operation else {
+        return Err(unsupported("ALTER TYPE ... RENAME"));
+    };
+    let found = binder.declared_type("", &ast::DataType::Custom(name.clone(), Vec::new()))?.declared;
+    let not_an_enum = || Error::user(SqlState::WRONG_OBJECT_TYPE, format!("{name} is not an enum"));
+    let (relation, mut labels) = found.and_then(|found| found.id.zip(found.labels.clone())).ok_or_else(not_an_enum)?;
+    binder.own_relation(relation)?;
+    if *if_not_exists && labels.contains(&value.value) {
+        return Ok(Bound::Nothing { tag: TAG });
+    }
+    let find = |label: &String| {
+        let missing = || Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("\"{label}\" is not an existing enum label"));
+        labels.iter().position(|known| known == label).ok_or_else(missing)
+    };
+    let at = match position {
+        None => labels.len(),
+        Some(Position::Before(next)) => find(&next.value)?,
+        Some(Position::After(previous)) => find(&previous.value)? + 1,
+    };
+    labels.insert(at, value.value.clone());
+    Ok(Bound::ChangeCatalog { change: Box::new(CatalogChange::AddLabel { relation, labels: checked(labels)? }), tag: TAG, lenient: false })
+}
+
+/// Refuses to drop a type while a column of a remaining relation has it.
+pub(super) fn check_unused(binder: &Binder<'_>, dropped: &[Arc<Relation>]) -> Result<()> {
+    for of in dropped.iter().filter(|relation| relation.kind == RelationKind::Type) {
+        let uses = |user: &&Arc<Relation>| user.columns.iter().any(|c| c.uses_type(of.id)) && dropped.iter().all(|gone| gone.id != user.id);
+        if let Some(user) = binder.context.catalog.relations.values().find(uses) {
+            return Err(Error::user(
+                SqlState::DEPENDENT_OBJECTS,
+                format!("cannot drop type {} because other objects depend on it", of.name),
+            )
+            .with_detail(format!("a column of {} {} depends on type {}", user.kind.name(), user.name, of.name))
+            .with_hint("Drop the column first: CASCADE does not drop columns."));
+        }
+    }
+    Ok(())
+}
+
+/// Connectors do not check labels, and the plan of a generated column would not learn of new ones.
+pub(crate) fn check_enum_columns(binder: &Binder<'_>, relation: &Relation) -> Result<()> {
+    let has_enum = |column: &ColumnDef| column.declared.as_ref().is_some_and(|declared| declared.has_enum());
+    if !relation.columns.iter().any(has_enum) {
+        return Ok(());
+    }
+    refuse(&[(relation.spec.is_some(), "an enum column with a connector")])
+        .map_err(|e| e.with_hint("Read it as text, and cast it in a view."))?;
+    let schema = datafusion::common::DFSchema::try_from(relation.schema()).map_err(|e| binder.failure(e))?;
+    for text in relation.columns.iter().filter_map(|column| column.generated.as_ref()) {
+        let expr = binder.standalone(&crate::bind::parse_stored_expr(text)?, &schema, None)?;
+        let reads_enum =
+            expr.column_refs().iter().filter_map(|used| schema.maybe_index_of_column(used)).any(|at| has_enum(&relation.columns[at]));
+        refuse(&[(reads_enum, "a generated column that reads an enum column")])?;
+    }
+    Ok(())
+}
