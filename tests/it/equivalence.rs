@@ -7,6 +7,7 @@ mod generator;
 mod ordered;
 mod recursive;
 mod subqueries;
+mod typed;
 
 use crate::harness::{Server, nightly, rows, tell};
 use crate::postgres::Postgres;

@@ -132,6 +132,10 @@ fn samples(of: Type) -> &'static [&'static str] {
             "interval '15 minutes'",
             "interval '-1 mons +3 days'",
         ],
+        Type::Inet => {
+            &["'10.1.2.3'::inet", "'10.1.2.3/12'::inet", "'0.0.0.0/0'::inet", "'255.255.255.255'::inet", "'2001:db8::7/64'::inet"]
+        }
+        Type::Cidr => &["'10/8'::cidr", "'192.168.1.128/25'::cidr", "'0/0'::cidr", "'2001:db8::/32'::cidr"],
         Type::Uuid => &["'a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11'::uuid", "'00000000-0000-0000-0000-000000000000'::uuid"],
         Type::Jsonb => &[
             "'{\"a\": 1, \"b\": [1, 2.50, {\"c\": null}], \"x\": \"y\"}'::jsonb",

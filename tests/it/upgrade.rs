@@ -95,6 +95,12 @@ async fn the_data_of_every_release_opens_and_its_views_follow_new_writes() {
 }
 
 #[tokio::test]
+async fn declared_types_and_the_zone_of_a_view_are_stored() {
+    let dir = copy_of("types/codec-12");
+    check(&Server::start(dir.path()), "types", "codec-12").await;
+}
+
+#[tokio::test]
 async fn the_backups_of_every_release_restore() {
     for release in ["b363a0d-backup", "codec-11"] {
         let dir = tempfile::tempdir().expect("a folder");

@@ -635,7 +635,7 @@ mod tests {
     }
 
     fn text(time: &str, pattern: &str) -> String {
-        format(&Fields::of_moment(at(time), false), &parse(pattern)).unwrap()
+        format(&Fields::of_moment(at(time), None), &parse(pattern)).unwrap()
     }
 
     #[test]

@@ -20,6 +20,7 @@ mod format_times;
 mod json;
 mod jsonpath;
 mod maps;
+mod matcher;
 mod math;
 mod networks;
 mod numerics;

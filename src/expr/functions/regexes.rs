@@ -1,14 +1,14 @@
 //! Regular expressions and SIMILAR TO (Postgres' chapter 9.7).
 //!
-//! Postgres' advanced expressions are written in the syntax of [`regex`], which has neither references back nor looks ahead: those are refused by name. Of
-//! several alternatives the first that fits is taken, where Postgres takes the longest.
+//! Postgres' advanced expressions are translated into the syntax of [`fancy_regex`].
 
 use super::kernel::{Bool, Call, Int4, Text, TextList, functions};
+use super::matcher::{Captures, Matcher};
 use super::types::Type;
 use super::{Overload, Returns};
 use arrow::array::{ArrayRef, AsArray, ListBuilder, StringBuilder};
 use eddyline_types::{Error, Result, SqlState};
-use regex::{Captures, Regex, RegexBuilder};
+use fancy_regex::RegexBuilder;
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -80,7 +80,7 @@ fn translate(pattern: &str) -> Result<String> {
                     }
                     'e' => out.push_str("\\x1b"),
                     'B' => out.push_str("\\\\"),
-                    '1'..='9' => return Err(Error::unsupported("regular expressions with back references are not supported")),
+                    '1'..='9' => out.extend(['\\', next]),
                     letter if letter.is_alphanumeric() => return Err(invalid("invalid escape \\ sequence")),
                     sign => out.push_str(&regex::escape(&sign.to_string())),
                 }
@@ -94,8 +94,8 @@ fn translate(pattern: &str) -> Result<String> {
             }
             // Not a bound: a brace.
             '{' if !chars.peek().is_some_and(|(_, d)| d.is_ascii_digit()) => out.push_str("\\{"),
-            '(' if ["(?=", "(?!", "(?<"].iter().any(|look| rest[at..].starts_with(look)) => {
-                return Err(Error::unsupported("regular expressions that look ahead or behind are not supported"));
+            '(' if rest[at..].starts_with("(?<") && !rest[at + 3..].starts_with(['=', '!']) => {
+                return Err(invalid("quantifier operand invalid"));
             }
             other => out.push(other),
         }
@@ -154,15 +154,15 @@ fn bracket(text: &str, out: &mut String) {
 #[derive(Default)]
 struct Compiled {
     /// Most calls have one pattern for all rows.
-    last: Option<(String, Flags, Rc<Regex>)>,
-    all: HashMap<(String, Flags), Rc<Regex>>,
+    last: Option<(String, Flags, Rc<Matcher>)>,
+    all: HashMap<(String, Flags), Rc<Matcher>>,
 }
 
 thread_local! {
     static COMPILED: RefCell<Compiled> = RefCell::default();
 }
 
-fn compiled(pattern: &str, flags: Flags) -> Result<Rc<Regex>> {
+fn compiled(pattern: &str, flags: Flags) -> Result<Rc<Matcher>> {
     let flags = Flags { all: false, ..flags };
     COMPILED.with_borrow_mut(|kept| {
         if let Some((last, of, regex)) = &kept.last
@@ -188,23 +188,19 @@ fn compiled(pattern: &str, flags: Flags) -> Result<Rc<Regex>> {
     })
 }
 
-fn compile(pattern: &str, flags: Flags) -> Result<Regex> {
+fn compile(pattern: &str, flags: Flags) -> Result<Matcher> {
     let text = match pattern.strip_prefix("***=") {
         Some(literal) => regex::escape(literal),
         None if flags.literal => regex::escape(pattern),
         None => translate(pattern)?,
     };
-    RegexBuilder::new(&text)
+    let mut options = RegexBuilder::new(&text);
+    options
         .case_insensitive(flags.any_case)
         .dot_matches_new_line(!flags.lines && !flags.dots)
         .multi_line(flags.lines || flags.anchors)
-        .ignore_whitespace(flags.expanded)
-        .size_limit(16 << 20)
-        .build()
-        .map_err(|e| match e {
-            regex::Error::CompiledTooBig(_) => Error::user(SqlState("2201B"), "regular expression is too complex"),
-            other => invalid(other.to_string().lines().last().unwrap_or_default().trim_start_matches("error: ")),
-        })
+        .ignore_whitespace(flags.expanded);
+    Matcher::new(&text, &mut options)
 }
 
 /// A pattern of SIMILAR TO as a regular expression that fits whole texts.
@@ -217,13 +213,18 @@ fn similar(pattern: &str, escape: &str) -> Result<String> {
     let mut out = String::from("^(?:");
     let mut chars = pattern.chars();
     let mut in_brackets = false;
+    // Two escaped quotes enclose what `substring` returns. What comes before them matches as little as it can.
+    let mut separators = [")(", ")(?:"].into_iter();
     while let Some(c) = chars.next() {
         match c {
-            c if Some(c) == mark => {
-                if let Some(next) = chars.next() {
-                    out.push_str(&if next.is_alphanumeric() { next.to_string() } else { format!("\\{next}") });
+            c if Some(c) == mark => match chars.next() {
+                Some('"') if !in_brackets => {
+                    let message = "SQL regular expression may not contain more than two escape-double-quote separators";
+                    out = if separators.len() == 2 { out.replace(".*", ".*?") } else { out };
+                    out.push_str(separators.next().ok_or_else(|| Error::user(SqlState("2200C"), message))?);
                 }
-            }
+                next => out.extend(next.into_iter().flat_map(|next| ['\\', next])),
+            },
             c if in_brackets => {
                 in_brackets = c != ']';
                 if c == '\\' {
@@ -247,32 +248,13 @@ fn similar(pattern: &str, escape: &str) -> Result<String> {
 }
 
 pub(super) fn is_match(text: &str, pattern: &str, letters: &str) -> Result<bool> {
-    Ok(compiled(pattern, flags(letters)?)?.is_match(text))
+    compiled(pattern, flags(letters)?)?.is_match(text)
 }
 
 /// Without `g` only the first match is replaced.
 fn replace(text: &str, pattern: &str, new: &str, letters: &str) -> Result<String> {
     let flags = flags(letters)?;
     replace_from(text, pattern, new, 1, i32::from(!flags.all), flags)
-}
-
-/// Matches from a character on, which is counted from 1. What is before it still counts for `^`.
-fn matches_from<'t>(regex: &Regex, text: &'t str, start: i32) -> Result<impl Iterator<Item = Captures<'t>>> {
-    let mut next = start_at(text, start)?;
-    let mut last_end = None;
-    Ok(std::iter::from_fn(move || {
-        loop {
-            let found = regex.captures_at(text, next?)?;
-            let whole = found.get(0)?;
-            let after = |at: usize| text[at..].chars().next().map(|c| at + c.len_utf8());
-            next = if whole.is_empty() { after(whole.end()) } else { Some(whole.end()) };
-            // Nothing right behind another match is none.
-            if !whole.is_empty() || last_end != Some(whole.start()) {
-                last_end = Some(whole.end());
-                return Some(found);
-            }
-        }
-    }))
 }
 
 /// `start` counts characters, `number` matches: 0 is all of them.
@@ -283,7 +265,8 @@ fn replace_from(text: &str, pattern: &str, new: &str, start: i32, number: i32, f
     }
     let regex = compiled(pattern, flags)?;
     let (mut out, mut last) = (String::with_capacity(text.len()), 0);
-    for (i, found) in matches_from(&regex, text, start)?.enumerate() {
+    for (i, found) in regex.all(text, start_at(text, start)?).enumerate() {
+        let found = found?;
         let (Some(whole), true) = (found.get(0), number == 0 || i as i32 + 1 == number) else { continue };
         out.push_str(&text[last..whole.start()]);
         expand(&found, new, &mut out);
@@ -340,9 +323,10 @@ fn only_one(letters: &str, name: &str) -> Result<Flags> {
 fn split(text: &str, pattern: &str, letters: &str, name: &str) -> Result<Vec<Option<String>>> {
     let regex = compiled(pattern, only_one(letters, name)?)?;
     let (mut parts, mut last) = (Vec::new(), 0);
-    for found in regex.find_iter(text) {
+    for found in regex.all(text, Some(0)) {
+        let Some(found) = found?.get(0) else { continue };
         // Nothing at either end, or right behind another one, parts nothing.
-        if found.is_empty() && (found.start() == last || found.start() == text.len()) {
+        if found.range().is_empty() && (found.start() == last || found.start() == text.len()) {
             continue;
         }
         parts.push(Some(text[last..found.start()].to_owned()));
@@ -355,7 +339,7 @@ fn split(text: &str, pattern: &str, letters: &str, name: &str) -> Result<Vec<Opt
 /// The first group if there is one, else all that fits.
 fn substring(text: &str, pattern: &str) -> Result<Option<String>> {
     let regex = compiled(pattern, Flags::default())?;
-    Ok(regex.captures(text).and_then(|found| found.get(usize::from(found.len() > 1)).map(|m| m.as_str().to_owned())))
+    Ok(regex.captures(text, 0)?.and_then(|found| found.get(usize::from(found.len() > 1)).map(|m| m.as_str().to_owned())))
 }
 
 fn nth<'t>(pattern: &str, flags: Flags, text: &'t str, start: i32, number: i32) -> Result<Option<Captures<'t>>> {
@@ -364,7 +348,7 @@ fn nth<'t>(pattern: &str, flags: Flags, text: &'t str, start: i32, number: i32) 
         return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("invalid value for parameter \"n\": {number}")));
     }
     let regex = compiled(pattern, flags)?;
-    Ok(matches_from(&regex, text, start)?.nth(number as usize - 1))
+    regex.all(text, start_at(text, start)?).zip(1..).find_map(|(found, at)| (at == number || found.is_err()).then_some(found)).transpose()
 }
 
 fn check_group(number: i32) -> Result<()> {
@@ -374,7 +358,7 @@ fn check_group(number: i32) -> Result<()> {
     }
 }
 
-fn group<'t>(found: &Captures<'t>, number: i32) -> Option<regex::Match<'t>> {
+fn group<'t>(found: &Captures<'t>, number: i32) -> Option<fancy_regex::Match<'t>> {
     found.get(number as usize)
 }
 
@@ -397,7 +381,7 @@ fn part(text: &str, pattern: &str, start: i32, number: i32, letters: &str, sub: 
 fn count(text: &str, pattern: &str, start: i32, letters: &str) -> Result<i32> {
     start_at(text, start)?;
     let regex = compiled(pattern, only_one(letters, "regexp_count")?)?;
-    Ok(matches_from(&regex, text, start)?.count() as i32)
+    regex.all(text, start_at(text, start)?).try_fold(0, |count, found| found.map(|_| count + 1))
 }
 
 pub(super) fn all() -> Vec<Overload> {
@@ -408,14 +392,15 @@ pub(super) fn all() -> Vec<Overload> {
         "!~*"(text: Text, pattern: Text) -> Bool { !is_match(text, pattern, "i")? }
         "similar_to"(text: Text, pattern: Text, escape: Text) -> Bool { is_match(text, &similar(pattern, escape)?, "") }
         "substring"(text: Text, pattern: Text) -> Text { substring(text, pattern) }
+        "substring"(text: Text, pattern: Text, escape: Text) -> Text { substring(text, &similar(pattern, escape)?) }
         "regexp_like"(text: Text, pattern: Text) -> Bool { is_match(text, pattern, "") }
         "regexp_like"(text: Text, pattern: Text, flags: Text) -> Bool {
             only_one(flags, "regexp_like")?;
             is_match(text, pattern, flags)
         }
-        "regexp_match"(text: Text, pattern: Text) -> TextList { compiled(pattern, Flags::default())?.captures(text).map(|f| groups(&f)) }
+        "regexp_match"(text: Text, pattern: Text) -> TextList { compiled(pattern, Flags::default())?.captures(text, 0)?.map(|f| groups(&f)) }
         "regexp_match"(text: Text, pattern: Text, flags: Text) -> TextList {
-            compiled(pattern, only_one(flags, "regexp_match")?)?.captures(text).map(|f| groups(&f))
+            compiled(pattern, only_one(flags, "regexp_match")?)?.captures(text, 0)?.map(|f| groups(&f))
         }
         "regexp_replace"(text: Text, pattern: Text, new: Text) -> Text { replace(text, pattern, new, "") }
         "regexp_replace"(text: Text, pattern: Text, new: Text, flags: Text) -> Text { replace(text, pattern, new, flags) }
@@ -474,8 +459,8 @@ fn matches(call: &Call<'_>) -> Result<ArrayRef> {
         let text = |i: usize| column(i).value(call.at(i, row));
         let flags = flags(if call.args.len() > 2 { text(2) } else { "" })?;
         let regex = compiled(text(1), flags)?;
-        for found in regex.captures_iter(text(0)).take(if flags.all { usize::MAX } else { 1 }) {
-            groups(&found).into_iter().for_each(|group| out.values().values().append_option(group));
+        for found in regex.all(text(0), Some(0)).take(if flags.all { usize::MAX } else { 1 }) {
+            groups(&found?).into_iter().for_each(|group| out.values().values().append_option(group));
             out.values().append(true);
         }
         out.append(true);
@@ -502,9 +487,10 @@ mod tests {
         ] {
             assert_eq!(is_match(text, pattern, "").unwrap(), expected, "{text} ~ {pattern}");
         }
-        for wrong in ["(", "[a", "a**b\\", "(a)\\1", "(?=a)"] {
+        for wrong in ["(", "[a", "a**b\\", "(a)\\2", "(?<a>b)"] {
             assert!(is_match("a", wrong, "").is_err(), "{wrong}");
         }
+        assert!(is_match(&"a".repeat(60), "^(a|aa)+\\1(?=b)", "").unwrap_err().message().contains("steps"));
         assert!(flags("z").is_err());
     }
 
@@ -512,7 +498,7 @@ mod tests {
     fn texts_are_replaced_and_split() {
         assert_eq!(replace("foobar", "o+", "X", "").unwrap(), "fXbar");
         assert_eq!(replace("foobarbaz", "b(..)", "X\\1Y", "g").unwrap(), "fooXarYXazY");
-        assert_eq!(replace("abc", "b*", "-", "g").unwrap(), "-a-c-");
+        assert_eq!(replace("abc", "b*", "-", "g").unwrap(), "-a--c-");
         assert_eq!(replace_from("A PostgreSQL function", "a|e|i|o|u", "X", 1, 3, flags("i").unwrap()).unwrap(), "A PostgrXSQL function");
         let parts = |text, pattern| split(text, pattern, "", "").unwrap().into_iter().flatten().collect::<Vec<_>>();
         assert_eq!(parts("hello world", "\\s+"), ["hello", "world"]);

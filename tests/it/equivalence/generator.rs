@@ -71,7 +71,7 @@ impl From<String> for Change {
 /// See the module's documentation.
 pub struct Generator {
     rng: SmallRng,
-    seed: u64,
+    pub seed: u64,
     tables: Vec<Relation>,
     next_view: usize,
 }
@@ -139,12 +139,13 @@ impl Generator {
             format!("CREATE TABLE s{s}_t1 (id INT PRIMARY KEY, a INT, b BIGINT, s VARCHAR, x DOUBLE PRECISION, at TIMESTAMP)"),
             format!("CREATE TABLE s{s}_t2 (id INT, k INT, f BOOLEAN, s VARCHAR, j JSONB, u UUID, PRIMARY KEY (id, k))"),
             format!("CREATE TABLE s{s}_t3 (k INT, v BIGINT, f BOOLEAN, n NUMERIC(12, 2), x DOUBLE PRECISION, l INT[], z TIMESTAMPTZ)"),
+            format!("CREATE TYPE s{s}_size AS ENUM ('s', 'm', 'l')"),
         ]
     }
 
     /// Drops the tables.
     pub fn drops(&self) -> Vec<String> {
-        self.tables.iter().map(|t| format!("DROP TABLE {}", t.name)).collect()
+        self.tables.iter().map(|t| format!("DROP TABLE {}", t.name)).chain([format!("DROP TYPE s{}_size", self.seed)]).collect()
     }
 
     fn literal(&mut self, of: Type, key: bool) -> String {
@@ -514,7 +515,8 @@ impl Generator {
         inputs.extend(earlier.iter().map(|v| Relation { name: v.name.clone(), columns: v.columns.clone() }));
         // Pairs of all rows, and subqueries per row, over tables only: views over them would grow and grow.
         let tables = self.tables.clone();
-        let (query, columns) = match self.below(15) {
+        let (query, columns) = match self.below(19) {
+            15.. => self.typed(&tables),
             14.. => self.recursive(&inputs),
             10.. => self.ordered(&inputs),
             0 => self.filter_project(&inputs),

@@ -275,7 +275,13 @@ impl QueryBinder<'_> {
             let arg = self.convert(arg, to)?;
             Ok(if prints { self.in_session_zone(arg)?.expr } else { arg.expr })
         };
-        Ok(Typed::new(function.call(args.into_iter().zip(&choice.args).map(one).collect::<Result<_>>()?), choice.result))
+        let args: Vec<Expr> = args.into_iter().zip(&choice.args).map(one).collect::<Result<_>>()?;
+        let name = function.name();
+        if self.binder.for_view && args.len() > 1 && (name.contains('~') || name.contains("regexp_") || name == "similar_to") {
+            // A bad constant pattern would fail every row.
+            super::constant(&function.call([&[Typed::literal("").expr], &args[1..]].concat()))?;
+        }
+        Ok(Typed::new(function.call(args), choice.result))
     }
 
     /// A function with a DataFusion signature in place of a list of overloads.
