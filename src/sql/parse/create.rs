@@ -102,7 +102,7 @@ pub(crate) fn parse_create(c: &mut Cursor<'_>) -> Result<Option<Tree>> {
         return Ok(Some(Tree::Create(Box::new(parse_relation(c, RelationKind::Table, true)?))));
     }
     let at = |c: &Cursor<'_>, words: &[&str]| c.at_words(&[after, words].concat());
-    for (words, name) in [(&["aggregate"][..], "CREATE AGGREGATE"), (&["type"][..], "CREATE TYPE")] {
+    for (words, name) in [(&["aggregate"][..], "CREATE AGGREGATE"), (&["domain"][..], "CREATE DOMAIN")] {
         if at(c, words) {
             return Err(c.refuse(name));
         }

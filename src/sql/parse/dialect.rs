@@ -1,6 +1,6 @@
 //! sqlparser's Postgres dialect with Postgres' precedence where the two differ.
 
-use sqlparser::ast::{Expr, UnaryOperator};
+use sqlparser::ast::{BinaryOperator, Expr, Ident, TypedString, UnaryOperator};
 use sqlparser::dialect::{Dialect, PostgreSqlDialect, Precedence};
 use sqlparser::keywords::Keyword;
 use sqlparser::parser::{Parser, ParserError};
@@ -35,7 +35,6 @@ fn is_word(token: &Token, word: &str) -> bool {
 
 /// Expressions of PostgreSQL that start with a word which sqlparser would take for a column or call.
 fn keyword_prefix(parser: &mut Parser<'_>) -> Result<Option<Expr>, ParserError> {
-    use sqlparser::ast::{BinaryOperator, Ident, TypedString};
     let [first, second, _, _, fifth] = parser.peek_tokens_ref().map(|token| &token.token);
     let is_string = |token: &Token| matches!(token, Token::SingleQuotedString(_));
     let is_name = matches!(first, Token::Word(word) if word.keyword == Keyword::NoKeyword);
@@ -109,6 +108,19 @@ impl Dialect for Postgres {
         if is_word(&parser.peek_token_ref().token, "isnull") {
             parser.next_token();
             return Some(Ok(Expr::IsNull(Box::new(left.clone()))));
+        }
+        // The parser takes ANY and ALL behind comparisons only.
+        if let [op @ (Token::CustomBinaryOperator(_) | Token::ShiftLeft | Token::ShiftRight | Token::Overlap), word, Token::LParen] =
+            parser.peek_tokens_ref().map(|token| &token.token)
+            && ["any", "some", "all"].iter().any(|name| is_word(word, name))
+        {
+            let (left, compare_op, is_all) = (Box::new(left.clone()), BinaryOperator::Custom(op.to_string()), is_word(word, "all"));
+            parser.advance_token();
+            parser.advance_token();
+            return Some(parser.parse_prefix().map(Box::new).map(|right| match is_all {
+                true => Expr::AllOp { left, compare_op, right },
+                false => Expr::AnyOp { left, compare_op, right, is_some: false },
+            }));
         }
         let not = parser.parse_keywords(&[Keyword::IS, Keyword::NOT, Keyword::DISTINCT, Keyword::FROM]);
         if !not && !parser.parse_keywords(&[Keyword::IS, Keyword::DISTINCT, Keyword::FROM]) {

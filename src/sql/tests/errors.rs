@@ -28,7 +28,7 @@ const CASES: &[(&str, &str, &str, &str)] = &[
     ("SELECT users.nam FROM users", "42703", "column users.nam does not exist", "users.nam"),
     ("SELECT u.name FROM users", "42P01", "missing FROM-clause entry for table \"u\"", "u.name"),
     ("SELECT id FROM users, orders", "42702", "column reference \"id\" is ambiguous", "id"),
-    ("SELECT nofunc(1)", "42883", "function nofunc(...) does not exist", "nofunc"),
+    ("SELECT nofunc(1)", "42883", "function nofunc(integer) does not exist", "nofunc"),
     (
         "SELECT name, count(*) FROM users GROUP BY age",
         "42803",
@@ -100,7 +100,7 @@ const CASES: &[(&str, &str, &str, &str)] = &[
     (
         "CREATE MATERIALIZED VIEW v AS SELECT percentile_cont(2) WITHIN GROUP (ORDER BY id) FROM users",
         "22003",
-        "percentile value is not between 0 and 1",
+        "percentile value 2 is not between 0 and 1",
         "",
     ),
     ("VERIFY MATERIALIZED VIEW users", "42809", "\"users\" is not a materialized view", "users"),
@@ -124,7 +124,7 @@ const CASES: &[(&str, &str, &str, &str)] = &[
     ("ALTER TABLE users SET source_rate_limit = 5", "42809", "table \"users\" has no connector", ""),
     ("CREATE UNIQUE INDEX i ON users (age)", "0A000", "CREATE UNIQUE INDEX is not supported", "CREATE"),
     ("SELECT length(age) FROM users", "42883", "function length(integer) does not exist", ""),
-    ("SELECT nvl(age, 1) FROM users", "42883", "function nvl(...) does not exist", "nvl"),
+    ("SELECT nvl(age, 1) FROM users", "42883", "function nvl(integer, integer) does not exist", "nvl"),
     ("SET SESSION AUTHORIZATION admin", "0A000", "SET SESSION AUTHORIZATION is not supported", ""),
     ("CREATE SCHEMA public", "42P06", "schema \"public\" already exists", ""),
     ("DROP SCHEMA nothing", "3F000", "schema \"nothing\" does not exist", ""),

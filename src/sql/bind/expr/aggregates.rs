@@ -234,22 +234,31 @@ impl QueryBinder<'_> {
         if !args.iter().all(|arg| arg.is_untyped() || arg.ty.is_numeric()) {
             return Err(unknown(name, &types_of(&args)));
         }
-        // Distinct values may have the same square.
-        if let (Some(statistic), [value]) = (Statistic::of(name).filter(|_| !input.distinct), args.as_slice())
+        if let (Some(statistic), [value]) = (Statistic::of(name), args.as_slice())
             && is_exact(&value.ty)
         {
             let number = self.convert(value.clone(), &NUMERIC)?;
             let square = self.operator("*", number.clone(), number.clone())?;
-            let sums = vec![self.primitive("count", args, input)?, self.total("sum", number, input)?, self.total("sum", square, input)?];
+            let mut squares = self.total("sum", square.clone(), input)?;
+            if input.distinct {
+                // A value and its negative have one square, so each sign is summed apart.
+                let mut of_sign = |op: &str| {
+                    let has_sign = self.operator(op, number.clone(), Typed::literal(0))?.expr;
+                    self.total("sum", square.clone(), &input.filtered(has_sign))
+                        .and_then(|sum| self.call("coalesce", vec![sum, Typed::literal(0)]))
+                };
+                let (negative, positive) = (of_sign("<")?, of_sign(">")?);
+                squares = self.operator("+", negative, positive)?;
+            }
+            let sums = vec![self.primitive("count", args, input)?, self.total("sum", number, input)?, squares];
             return self.apply(&statistic.function(), sums);
         }
-        let result = if Statistic::of(name).is_some() && args.iter().all(|arg| is_exact(&arg.ty)) { NUMERIC } else { DataType::Float64 };
         let mut args = args.into_iter().map(|arg| self.convert(arg, &DataType::Float64)).collect::<Result<Vec<_>>>()?;
         if name == "regr_count" && args.len() == 2 && !input.distinct {
             let pairs = input.filtered(args.remove(1).expr.is_not_null());
             return self.primitive("count", args, &pairs);
         }
-        self.primitive(name, args, input).and_then(|value| if value.ty.is_floating() { self.convert(value, &result) } else { Ok(value) })
+        self.primitive(name, args, input)
     }
 
     /// The values in one array. Distinct ones are sorted, as in PostgreSQL.

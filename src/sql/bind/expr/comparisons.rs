@@ -48,7 +48,13 @@ fn or_equal(op: Operator) -> Option<Operator> {
 impl QueryBinder<'_> {
     /// Values in one type, as the keys by which they compare.
     pub(super) fn comparable(&mut self, symbol: &str, values: Vec<Typed>) -> Result<Vec<Expr>> {
-        let to = self.common_type(&values).map_err(|(left, right)| no_operator(&left, symbol, &right))?;
+        // Unlike in PostgreSQL, a text constant is read as a value of the other type.
+        let loosened =
+            || values.iter().map(|value| value.text().map_or_else(|| value.clone(), |text| Typed::untyped(Some(text)))).collect::<Vec<_>>();
+        let to = self
+            .common_type(&values)
+            .or_else(|_| self.common_type(&loosened()))
+            .map_err(|(left, right)| no_operator(&left, symbol, &right))?;
         let declared = values.iter().find_map(Typed::declared).filter(|_| is_ordering(symbol));
         let key = |value: Typed| if declared.is_some() { order_key(value.declared_as(declared.clone())) } else { Ok(equality_key(value)) };
         self.converted(values, &to)?.into_iter().map(key).collect()
