@@ -150,7 +150,7 @@ impl Line<'_> {
     }
 
     fn refuse(&self, what: &str, instead: &str) -> Error {
-        refused(&format!("a recursive query whose result \"{}\" {what}", crate::bind_output_name(&self.name)), instead)
+        refused(&format!("a recursive query whose result \"{}\" {what}", crate::bind_output_name(self.name)), instead)
     }
 }
 

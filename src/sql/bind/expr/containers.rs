@@ -208,7 +208,7 @@ impl QueryBinder<'_> {
                 if whole.ty == JSONB {
                     let empty = Typed::untyped(Some(if index.ty.is_integer() { "[]" } else { "{}" }));
                     let whole = self.call("coalesce", vec![whole, empty])?;
-                    let args = vec![whole, self.json_path(index)?, self.call("coalesce", vec![new, Typed::untyped(Some("null"))])?];
+                    let args = [whole, self.json_path(index)?, self.call("coalesce", vec![new, Typed::untyped(Some("null"))])?];
                     self.call("eddy_jsonb_padded", args[..2].to_vec())
                         .and_then(|padded| self.call("jsonb_set", [&[padded], &args[1..]].concat()))?
                 } else {
