@@ -20,7 +20,7 @@ use eddyline_operators::{Handover, ShardSpec, chain_operator, head_operator};
 use eddyline_protocol::control::{Build, BuildJob, Places};
 use eddyline_protocol::plan::NodeKind;
 use eddyline_protocol::{ConnectorSpec, Edge, EdgeFrom, Fragment, FragmentGraph, Head, TableDesc};
-use eddyline_types::{DomainId, EdgeId, Error, FragmentId, JobId, NodeId, Result, ShardId, TableId, vnode};
+use eddyline_types::{DomainId, EdgeId, Epoch, Error, FragmentId, JobId, NodeId, Result, ShardId, TableId, vnode};
 use futures::FutureExt;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -158,7 +158,16 @@ impl Hub {
             }
             registry.jobs.insert(
                 job.id,
-                JobEntry { job: job.clone(), domain, attempt, built_by: attempt, generation: *generation, is_built: false, dml: None },
+                JobEntry {
+                    job: job.clone(),
+                    domain,
+                    attempt,
+                    built_by: attempt,
+                    generation: *generation,
+                    last_barrier: Epoch::ZERO,
+                    is_built: false,
+                    dml: None,
+                },
             );
         }
         Ok(())

@@ -118,6 +118,8 @@ pub struct JobEntry {
     pub built_by: u64,
     /// The generation of its epochs.
     pub generation: u64,
+    /// The last barrier that was sent to it. After a split, `domain` is out of date until the next one.
+    pub last_barrier: Epoch,
     /// Whether `build` has returned.
     pub is_built: bool,
     /// The queue of a table's statements.
@@ -259,7 +261,7 @@ impl Hub {
         for job in jobs.iter() {
             if let Some(entry) = registry.jobs.get_mut(job) {
                 moved |= entry.domain != barrier.domain;
-                (entry.domain, entry.attempt) = (barrier.domain, attempt);
+                (entry.domain, entry.attempt, entry.last_barrier) = (barrier.domain, attempt, barrier.epoch);
             }
         }
         if moved {

@@ -262,8 +262,10 @@ impl Hub {
         {
             // Barriers are injected under this lock: all tables see the next one after these changes, or none does.
             let registry = self.registry();
-            let domains: BTreeSet<Option<DomainId>> =
-                requests.iter().map(|(relation, ..)| registry.jobs.get(&JobId::from(*relation)).map(|j| j.domain)).collect();
+            let domains: BTreeSet<Option<(DomainId, Epoch)>> = requests
+                .iter()
+                .map(|(relation, ..)| registry.jobs.get(&JobId::from(*relation)).map(|j| (j.domain, j.last_barrier)))
+                .collect();
             if domains.len() > 1 {
                 return Err(Error::new(
                     ErrorKind::Conflict,
@@ -272,8 +274,7 @@ impl Hub {
                 )
                 .with_hint("Run the transaction again."));
             }
-            let domain = domains.into_iter().flatten().next().and_then(|d| registry.domains.get(&d));
-            let after = domain.map_or(Epoch::ZERO, |d| d.collector.newest);
+            let after = domains.into_iter().flatten().next().map_or(Epoch::ZERO, |(_, last_barrier)| last_barrier);
             for (relation, port, changes, room) in requests {
                 jobs.push((JobId::from(relation), port.generation));
                 answers.push(port.send(changes, room, after)?);

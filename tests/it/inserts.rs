@@ -119,3 +119,21 @@ async fn a_hundred_thousand_rows_in_one_statement() {
     }
     assert_eq!(server.stop(), Some(0));
 }
+
+#[tokio::test]
+async fn idle_tables_accept_writes_after_the_view_that_joined_them_is_dropped() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start(dir.path());
+    let client = server.connect().await;
+    run(&client, "SET statement_timeout = '60s'; CREATE TABLE a (x int); CREATE TABLE b (x int); CREATE TABLE c (x int)").await;
+    for order in [["a", "b", "c"], ["c", "b", "a"], ["b", "a", "c"]] {
+        run(&client, "CREATE MATERIALIZED VIEW v AS SELECT x FROM a JOIN b USING (x) JOIN c USING (x)").await;
+        run(&client, "DROP MATERIALIZED VIEW v").await;
+        for table in order {
+            // Until its own domain is idle, and the others have been for a while.
+            tokio::time::sleep(std::time::Duration::from_millis(300)).await;
+            run(&client, &format!("INSERT INTO {table} VALUES (1)")).await;
+        }
+    }
+    assert_eq!(rows(&client, "SELECT count(*) FROM a, b, c").await, [["27"]]);
+}
