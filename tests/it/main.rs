@@ -57,6 +57,7 @@ mod requests;
 mod rest;
 mod rights;
 mod s3_faults;
+mod scripts;
 mod sequences;
 mod silence;
 mod simulation;
