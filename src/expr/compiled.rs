@@ -5,7 +5,7 @@
 //! (a broken invariant, an unknown function) fails the call.
 
 use crate::encode::{decode, positional_schema};
-use crate::errors::{from_datafusion, is_data_error};
+use crate::errors::{from_datafusion, is_row_error};
 use crate::walk::Walk;
 use crate::windows::narrowed;
 use arrow::array::{Array, ArrayRef, RecordBatch, new_null_array};
@@ -130,7 +130,7 @@ impl CompiledExpr {
     pub fn evaluate(&self, batch: &RecordBatch, errors: &mut Vec<RowError>) -> Result<ArrayRef> {
         match self.evaluate_strict(batch) {
             Ok(array) => Ok(array),
-            Err(e) if is_data_error(&e) => {
+            Err(e) if is_row_error(&e) => {
                 let mut parts = Vec::new();
                 self.isolate(batch, 0, e, &mut parts, errors)?;
                 let parts: Vec<&dyn Array> = parts.iter().map(|p| p.as_ref()).collect();
@@ -178,7 +178,7 @@ impl CompiledExpr {
             match self.evaluate_strict(&half) {
                 Ok(array) => parts.push(array),
                 // Depth is the logarithm of the batch's rows.
-                Err(e) if is_data_error(&e) => self.isolate(&half, base + offset, e, parts, errors)?,
+                Err(e) if is_row_error(&e) => self.isolate(&half, base + offset, e, parts, errors)?,
                 Err(e) => return Err(e),
             }
         }

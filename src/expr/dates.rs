@@ -8,7 +8,7 @@ use datafusion::common::Result;
 use datafusion::error::DataFusionError;
 use datafusion::logical_expr::{ColumnarValue, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility};
 use datafusion::scalar::ScalarValue;
-use eddyline_types::time_parse::days_from_civil;
+use eddyline_types::time_parse::{days_from_civil, unit};
 use eddyline_types::time_zone::Zone;
 use eddyline_types::value_text::civil_from_days;
 use eddyline_types::{Error, SqlState};
@@ -52,8 +52,13 @@ fn external(error: Error) -> DataFusionError {
     DataFusionError::External(Box::new(error))
 }
 
+/// No time zone is spelt like a unit.
+pub(crate) fn lower_unit(name: &str) -> String {
+    unit(&name.to_lowercase()).to_owned()
+}
+
 fn text(value: &ScalarValue) -> Option<String> {
-    value.try_as_str().flatten().map(str::to_lowercase)
+    value.try_as_str().flatten().map(lower_unit)
 }
 
 impl Function {
@@ -93,9 +98,9 @@ impl Function {
 /// Digits after the point of what `extract` gives.
 fn extracted_scale(field: &str, of: &DataType) -> i8 {
     match field {
-        "second" | "seconds" | "sec" => 6,
+        "second" => 6,
         "epoch" | "julian" if *of != DataType::Date32 => 6,
-        "millisecond" | "milliseconds" | "ms" => 3,
+        "millisecond" => 3,
         _ => 0,
     }
 }
@@ -129,7 +134,7 @@ impl ScalarUDFImpl for Function {
             ColumnarValue::Scalar(name) => vec![text(name)],
             ColumnarValue::Array(names) => {
                 let names = assign(names, &DataType::Utf8).map_err(external)?;
-                names.as_string::<i32>().iter().map(|n| n.map(str::to_lowercase)).collect()
+                names.as_string::<i32>().iter().map(|n| n.map(lower_unit)).collect()
             }
         };
         let name = |row: usize| if names.len() == 1 { names[0].as_deref() } else { names[row].as_deref() };
@@ -228,7 +233,7 @@ fn from_millionths(value: i128) -> f64 {
 /// A field of an instant in a zone, in millionths. Of an infinity, monotonic fields are infinite and cyclic ones NULL.
 fn part_in(zone: Zone, field: &str, instant: i64) -> Result<Option<i128>, Error> {
     if matches!(instant, i64::MIN | i64::MAX) {
-        let is_monotonic = matches!(field, "epoch" | "julian" | "year" | "years" | "isoyear" | "decade" | "century" | "millennium");
+        let is_monotonic = matches!(field, "epoch" | "julian" | "year" | "isoyear" | "decade" | "century" | "millennium");
         return Ok(is_monotonic.then_some(if instant < 0 { i128::MIN } else { i128::MAX }));
     }
     let offset = || i128::from(zone.offset_at(instant));
@@ -247,16 +252,16 @@ fn part(field: &str, micros: i64) -> Result<i128, Error> {
     let (year, month, day) = civil_from_days(days);
     let group = |size: i64| if year > 0 { (year + size - 1) / size } else { -((size - year) / size) };
     let whole = match field {
-        "microsecond" | "microseconds" | "us" => time % (60 * SECOND),
-        "millisecond" | "milliseconds" | "ms" => return Ok(i128::from(time % (60 * SECOND)) * 1000),
-        "second" | "seconds" | "sec" => return Ok(i128::from(time % (60 * SECOND))),
+        "microsecond" => time % (60 * SECOND),
+        "millisecond" => return Ok(i128::from(time % (60 * SECOND)) * 1000),
+        "second" => return Ok(i128::from(time % (60 * SECOND))),
         "epoch" => return Ok(i128::from(micros)),
-        "minute" | "minutes" | "min" => time / SECOND / 60 % 60,
-        "hour" | "hours" => time / SECOND / 3600,
-        "day" | "days" => i64::from(day),
-        "month" | "months" | "mon" => i64::from(month),
+        "minute" => time / SECOND / 60 % 60,
+        "hour" => time / SECOND / 3600,
+        "day" => i64::from(day),
+        "month" => i64::from(month),
         "quarter" => i64::from(month - 1) / 3 + 1,
-        "year" | "years" => shown_year(year),
+        "year" => shown_year(year),
         "decade" => year.div_euclid(10),
         "century" => group(100),
         "millennium" => group(1000),
@@ -274,15 +279,15 @@ fn part(field: &str, micros: i64) -> Result<i128, Error> {
 fn interval_part(field: &str, value: IntervalMonthDayNano) -> Result<i128, Error> {
     let (months, micros) = (i64::from(value.months), value.nanoseconds / 1000);
     let whole = match field {
-        "microsecond" | "microseconds" | "us" => micros % (60 * SECOND),
-        "millisecond" | "milliseconds" | "ms" => return Ok(i128::from(micros % (60 * SECOND)) * 1000),
-        "second" | "seconds" | "sec" => return Ok(i128::from(micros % (60 * SECOND))),
-        "minute" | "minutes" | "min" => micros / SECOND / 60 % 60,
-        "hour" | "hours" => micros / SECOND / 3600,
-        "day" | "days" => i64::from(value.days),
-        "month" | "months" | "mon" => months % 12,
+        "microsecond" => micros % (60 * SECOND),
+        "millisecond" => return Ok(i128::from(micros % (60 * SECOND)) * 1000),
+        "second" => return Ok(i128::from(micros % (60 * SECOND))),
+        "minute" => micros / SECOND / 60 % 60,
+        "hour" => micros / SECOND / 3600,
+        "day" => i64::from(value.days),
+        "month" => months % 12,
         "quarter" => months % 12 / 3 + 1,
-        "year" | "years" => months / 12,
+        "year" => months / 12,
         "decade" => months / 120,
         "century" => months / 1200,
         "millennium" => months / 12_000,
@@ -307,22 +312,22 @@ pub(crate) fn trunc(field: &str, micros: i64) -> Result<i64, Error> {
     let from_one = |size: i64| (year - 1).div_euclid(size) * size + 1;
     let day = |year: i64, month: u32| days_from_civil(year, month, 1).unwrap_or(0);
     let unit = match field {
-        "microsecond" | "microseconds" => return Ok(micros),
-        "millisecond" | "milliseconds" => 1000,
-        "second" | "seconds" => SECOND,
-        "minute" | "minutes" => 60 * SECOND,
-        "hour" | "hours" => 3600 * SECOND,
+        "microsecond" => return Ok(micros),
+        "millisecond" => 1000,
+        "second" => SECOND,
+        "minute" => 60 * SECOND,
+        "hour" => 3600 * SECOND,
         _ => 0,
     };
     if unit > 0 {
         return Ok(micros.div_euclid(unit) * unit);
     }
     let first = match field {
-        "day" | "days" => days,
-        "week" | "weeks" => days + 1 - iso_weekday(days),
-        "month" | "months" => day(year, month),
+        "day" => days,
+        "week" => days + 1 - iso_weekday(days),
+        "month" => day(year, month),
         "quarter" => day(year, (month - 1) / 3 * 3 + 1),
-        "year" | "years" => day(year, 1),
+        "year" => day(year, 1),
         "decade" => day(year.div_euclid(10) * 10, 1),
         "century" => day(from_one(100), 1),
         "millennium" => day(from_one(1000), 1),
@@ -335,15 +340,15 @@ fn trunc_interval(field: &str, value: IntervalMonthDayNano) -> Result<IntervalMo
     let months = |size: i32| Ok(IntervalMonthDayNano::new(value.months / size * size, 0, 0));
     let nanos = |size: i64| Ok(IntervalMonthDayNano::new(value.months, value.days, value.nanoseconds / size * size));
     match field {
-        "microsecond" | "microseconds" => nanos(1000),
-        "millisecond" | "milliseconds" => nanos(1_000_000),
-        "second" | "seconds" => nanos(1_000_000_000),
-        "minute" | "minutes" => nanos(60_000_000_000),
-        "hour" | "hours" => nanos(3_600_000_000_000),
-        "day" | "days" => Ok(IntervalMonthDayNano::new(value.months, value.days, 0)),
-        "month" | "months" => months(1),
+        "microsecond" => nanos(1000),
+        "millisecond" => nanos(1_000_000),
+        "second" => nanos(1_000_000_000),
+        "minute" => nanos(60_000_000_000),
+        "hour" => nanos(3_600_000_000_000),
+        "day" => Ok(IntervalMonthDayNano::new(value.months, value.days, 0)),
+        "month" => months(1),
         "quarter" => months(3),
-        "year" | "years" => months(12),
+        "year" => months(12),
         "decade" => months(120),
         "century" => months(1200),
         "millennium" => months(12_000),

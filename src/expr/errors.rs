@@ -85,6 +85,11 @@ pub fn is_data_error(error: &Error) -> bool {
     error.kind() == ErrorKind::User && (code.0.starts_with("22") || code == SqlState::CARDINALITY_VIOLATION)
 }
 
+/// Also the errors of values that are parsed or have a size limit, such as a JSON path in a column.
+pub fn is_row_error(error: &Error) -> bool {
+    is_data_error(error) || matches!(error.sqlstate().0, "42601" | "42704" | "54000" | "54001")
+}
+
 /// `invalid input syntax for type bigint: "abc"`.
 fn invalid_text(type_name: &str, value: &str) -> Error {
     let code = match type_name {

@@ -42,15 +42,41 @@ fn apart(op: Operator, chain: Vec<Expr>) -> Expr {
     let (risky, safe): (Vec<Expr>, Vec<Expr>) = chain.into_iter().partition(may_fail);
     let columns = risky.iter().flat_map(Expr::column_refs).cloned().collect::<std::collections::HashSet<_>>();
     let decisive: Vec<Expr> = safe.iter().filter(|e| e.column_refs().iter().any(|c| columns.contains(*c))).cloned().collect();
-    let (Some(decisive), Some(risky)) = (balanced(op, decisive), balanced(op, risky.clone())) else {
-        return balanced(op, safe.into_iter().chain(risky).collect()).unwrap_or_default();
+    let rest = match (balanced(op, decisive), in_order(op, risky)) {
+        (Some(decisive), Some(risky)) => Some(unless_decided(op, decisive, risky)),
+        (_, risky) => risky,
     };
+    balanced(op, safe.into_iter().chain(rest).collect()).unwrap_or_default()
+}
+
+fn unless_decided(op: Operator, decisive: Expr, risky: Expr) -> Expr {
     let is_and = op == Operator::And;
     let decided = if is_and { Expr::IsFalse(Box::new(decisive)) } else { Expr::IsTrue(Box::new(decisive)) };
     let answer = Expr::Literal(ScalarValue::Boolean(Some(!is_and)), None);
-    let case = Expr::Case(Case::new(None, vec![(Box::new(decided), Box::new(answer))], Some(Box::new(risky))));
-    balanced(op, safe.into_iter().chain([case]).collect()).unwrap_or_default()
+    Expr::Case(Case::new(None, vec![(Box::new(decided), Box::new(answer))], Some(Box::new(risky))))
 }
+
+/// Terms that may all fail: each protects the later ones that read its columns, as in `a::int <> 0 AND 10 / a::int > 1`.
+fn in_order(op: Operator, mut risky: Vec<Expr>) -> Option<Expr> {
+    /// Each term nests one level deeper.
+    const MAX_TERMS: usize = 8;
+    if risky.len() > MAX_TERMS {
+        return balanced(op, risky);
+    }
+    let last = risky.pop()?;
+    Some(risky.into_iter().rfold(last, |later, term| {
+        // A term that is guarded inside would double again at each level.
+        let protects =
+            !term.column_refs().is_disjoint(&later.column_refs()) && !term.is_volatile() && !term.has(|e| matches!(e, Expr::Case(_)));
+        let later = if protects { unless_decided(op, term.clone(), later) } else { later };
+        Expr::BinaryExpr(BinaryExpr::new(Box::new(term), op, Box::new(later)))
+    }))
+}
+
+/// Functions that reject some values of their argument types.
+const PARTIAL: &str = "ln log log10 sqrt exp power pow div asin acos acosh atanh factorial chr decode convert_from to_date to_timestamp \
+    eddy_to_timestamp to_number make_date make_time make_timestamp make_timestamptz timezone jsonb_array_length json_array_length \
+    jsonb_set jsonb_insert eddy_jsonb_array_elements eddy_jsonb_array_elements_text eddy_jsonb_object_keys eddy_enum_label";
 
 /// A tree that is as deep as the logarithm of the chain is long.
 fn balanced(op: Operator, mut chain: Vec<Expr>) -> Option<Expr> {
@@ -61,7 +87,7 @@ fn balanced(op: Operator, mut chain: Vec<Expr>) -> Option<Expr> {
     Some(Expr::BinaryExpr(BinaryExpr::new(Box::new(balanced(op, chain)?), op, Box::new(balanced(op, right)?))))
 }
 
-/// Whether the value of an ordinary row can be an error: divisions, and casts that do not take every value.
+/// Whether the value of an ordinary row can be an error: divisions, [`PARTIAL`] functions, and casts that do not take every value.
 fn may_fail(expr: &Expr) -> bool {
     let fails = |e: &Expr| {
         let Expr::ScalarFunction(f) = e else { return false };
@@ -70,7 +96,7 @@ fn may_fail(expr: &Expr) -> bool {
                 by.is_null() || ScalarValue::new_zero(&by.data_type()).is_ok_and(|zero| zero == *by)
             }
             (Some(Arithmetic::Divide | Arithmetic::Modulo | Arithmetic::Power), _) => true,
-            _ => as_cast(e).is_some_and(|(_, to)| to != DataType::Utf8),
+            _ => as_cast(e).is_some_and(|(_, to)| to != DataType::Utf8) || PARTIAL.split(' ').any(|name| name == f.name()),
         }
     };
     expr.has(fails)

@@ -84,6 +84,8 @@ impl OptimizerRule for Guarded {
             ("optimize_projections", plan) if plan.has(groups_dependent_columns) => {
                 self.0.rewrite(plan.map_up(without_dependencies)?.data, config)
             }
+            // It would move a call that two adjacent window nodes share into a projection.
+            ("common_sub_expression_eliminate", plan) if plan.has(is_stacked_window) => Ok(Transformed::no(plan)),
             ("simplify_expressions", plan) => {
                 let Transformed { data, transformed: is_shielded, .. } = with_expressions(plan, shielded)?;
                 let simplified = self.0.rewrite(data, config)?;
@@ -101,6 +103,10 @@ fn filters_total(plan: &LogicalPlan) -> bool {
         LogicalPlan::Aggregate(aggregate) => matches!(aggregate.group_expr[..], [] | [Expr::GroupingSet(_)]),
         _ => false,
     }
+}
+
+fn is_stacked_window(plan: &LogicalPlan) -> bool {
+    matches!(plan, LogicalPlan::Window(window) if matches!(*window.input, LogicalPlan::Window(_)))
 }
 
 fn columns(plan: &LogicalPlan) -> Vec<Expr> {

@@ -3,7 +3,7 @@
 //! Each column has a copy of its type's definition, so writers and the binder need no lookup. The type itself is a relation with
 //! one hidden column.
 
-use crate::{Catalog, ColumnDef};
+use crate::{Catalog, ColumnDef, TextLength};
 use arrow::datatypes::DataType;
 use eddyline_types::{ObjectId, sql_types};
 use serde::{Deserialize, Serialize};
@@ -43,6 +43,11 @@ impl ColumnDef {
             Some(named) => format!("{}{}", named.name, if matches!(self.data_type, DataType::List(_)) { "[]" } else { "" }),
             None => sql_types::sql_name(&self.data_type),
         }
+    }
+
+    /// The length of a `char(n)` or `varchar(n)` column. In an array, `length` limits the elements.
+    pub fn text_length(&self) -> Option<TextLength> {
+        self.length.filter(|_| self.data_type == DataType::Utf8)
     }
 
     /// Whether its type is or contains a type of CREATE TYPE.

@@ -164,6 +164,9 @@ impl TableChanges {
     }
 
     fn gather(&self, rows: &[Left], columns: &[usize]) -> Result<RecordBatch> {
+        if rows.is_empty() {
+            return Ok(RecordBatch::new_empty(Arc::new(self.schema.project(columns)?)));
+        }
         let places: Vec<(usize, usize)> = rows
             .iter()
             .map(|left| {

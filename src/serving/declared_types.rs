@@ -24,7 +24,7 @@ pub fn fit(relation: &Relation, kind: DmlKind, rows: RecordBatch) -> Result<Reco
 
 fn conforming(column: &ArrayRef, definition: &ColumnDef) -> Result<ArrayRef> {
     let Some(declared) = &definition.declared else {
-        return definition.length.map_or_else(|| Ok(column.clone()), |length| fitted(column, length));
+        return definition.length.map_or_else(|| Ok(column.clone()), |length| map_elements(column, &|texts| fitted(texts, length)));
     };
     map_elements(column, &|values| {
         if let Some((labels, texts)) = declared.labels.as_ref().zip(values.as_string_opt::<i32>()) {

@@ -1,14 +1,32 @@
 //! What one statement gives back to the protocol that asked.
 
 use crate::contained::contained_rows;
-use arrow::array::RecordBatch;
-use arrow::datatypes::SchemaRef;
+use arrow::array::{Int32Array, RecordBatch};
+use arrow::datatypes::{Field, SchemaRef};
+use eddyline_expr::functions;
 use eddyline_sql::statement::{CopyIn, CopyOptions};
+use eddyline_types::origin::WireColumn;
 use eddyline_types::{Epoch, Result};
 use futures::stream::{BoxStream, StreamExt};
+use std::sync::Arc;
 
 /// Result rows as they come. Dropping the stream ends the query. An error ends the stream.
 pub type RowStream = BoxStream<'static, Result<RecordBatch>>;
+
+/// The length of a `char(n)` column.
+fn padded_width(field: &Field) -> Option<i32> {
+    const BPCHAR: u32 = 1042;
+    Some(WireColumn::of(field).filter(|column| column.type_oid == Some(BPCHAR))?.modifier? - 4)
+}
+
+/// `char(n)` is stored and computed without its padding. Clients get it.
+fn padded(batch: RecordBatch) -> Result<RecordBatch> {
+    let columns = batch.columns().iter().zip(batch.schema_ref().fields()).map(|(column, field)| match padded_width(field) {
+        Some(width) => functions::evaluate("rpad", vec![column.clone(), Arc::new(Int32Array::from(vec![width]))]),
+        None => Ok(column.clone()),
+    });
+    Ok(RecordBatch::try_new(batch.schema(), columns.collect::<Result<_>>()?)?)
+}
 
 /// The result of one statement.
 pub struct Outcome {
@@ -44,6 +62,8 @@ impl Outcome {
 
     /// A statement with rows.
     pub fn rows(tag: Tag, schema: SchemaRef, rows: RowStream) -> Self {
+        let is_padded = schema.fields().iter().any(|field| padded_width(field).is_some());
+        let rows = if is_padded { rows.map(|batch| batch.and_then(padded)).boxed() } else { rows };
         Outcome { schema: Some(schema), rows, ..Outcome::done(tag) }
     }
 

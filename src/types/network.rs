@@ -81,7 +81,12 @@ impl Network {
 
     /// The address alone.
     pub fn host(self) -> String {
-        if self.width == 32 { Ipv4Addr::from(self.address as u32).to_string() } else { Ipv6Addr::from(self.address).to_string() }
+        match (self.width, self.address) {
+            (32, address) => Ipv4Addr::from(address as u32).to_string(),
+            // An IPv4-compatible address.
+            (_, address @ 0x1_0000..=0xffff_ffff) => format!("::{}", Ipv4Addr::from(address as u32)),
+            (_, address) => Ipv6Addr::from(address).to_string(),
+        }
     }
 
     /// The prefix of a single address is left out unless `always_prefix`.

@@ -182,11 +182,9 @@ pub fn parse_numeric(text: &str) -> Result<i256> {
 
 /// Rounds half away from zero to the scale, as Postgres does.
 fn parse_decimal<T: Mantissa>(text: &str, precision: u8, scale: i8) -> Result<T> {
-    let wrong = || match text.trim().trim_start_matches(['+', '-']).to_lowercase().as_str() {
-        "nan" | "inf" | "infinity" => {
-            invalid(&sql_types::NUMERIC, text).with_hint("NaN and infinity are not supported in numeric. Use double precision.")
-        }
-        _ => invalid(&sql_types::NUMERIC, text),
+    let wrong = || match is_not_finite(text) {
+        true => invalid(&sql_types::NUMERIC, text).with_hint("NaN and infinity are not supported in numeric. Use double precision."),
+        false => invalid(&sql_types::NUMERIC, text),
     };
     let overflow = || {
         Error::user(SqlState::NUMERIC_OUT_OF_RANGE, "numeric field overflow").with_detail(format!(
@@ -296,10 +294,20 @@ fn gather_lists(field: &FieldRef, lists: Vec<Option<ArrayRef>>) -> Result<ArrayR
     Ok(Arc::new(ListArray::try_new(field.clone(), offsets, values, Some(valid.into()))?))
 }
 
+/// Whether an array literal starts with bounds, as in `[0:1]={1,2}`.
+pub fn has_bounds(text: &str) -> bool {
+    text.starts_with('[') && text.contains("]={")
+}
+
+/// Whether a text spells NaN or an infinity.
+pub fn is_not_finite(text: &str) -> bool {
+    matches!(text.trim().trim_start_matches(['+', '-']).to_lowercase().as_str(), "nan" | "inf" | "infinity")
+}
+
 /// `{1,NULL,"a b",{2}}`: the elements as an array.
 fn parse_list(field: &FieldRef, text: &str) -> Result<ArrayRef> {
     let wrong = || Error::user(SqlState::INVALID_TEXT, format!("malformed array literal: \"{text}\""));
-    if text.starts_with('[') && text.contains("]={") {
+    if has_bounds(text) {
         return Err(wrong().with_hint("Explicit array bounds are not supported."));
     }
     let inner = text.trim().strip_prefix('{').and_then(|t| t.strip_suffix('}')).ok_or_else(wrong)?;
@@ -485,7 +493,7 @@ mod tests {
             ("timestamp", "2013-01-31 25:00", r#"22008 date/time field value out of range: "2013-01-31 25:00""#),
             ("timestamp", "2013-01-31 1é", r#"22007 invalid input syntax for type timestamp: "2013-01-31 1é""#),
             ("interval", "1 fortnight", r#"22007 invalid input syntax for type interval: "1 fortnight""#),
-            ("interval", "999999999999 years", r#"22008 interval field value out of range: "999999999999 years""#),
+            ("interval", "999999999999 years", r#"22015 interval field value out of range: "999999999999 years""#),
             ("bytea", "\\x0", "22023 invalid hexadecimal data: odd number of digits"),
             ("uuid", "a0eebc99-9c0b", r#"22P02 invalid input syntax for type uuid: "a0eebc99-9c0b""#),
             ("jsonb", "{a}", "22P02 invalid input syntax for type json"),

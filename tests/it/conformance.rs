@@ -81,7 +81,9 @@ async fn result(client: &Client, sql: &str, keeps_order: bool) -> Result<String,
     let statement = client.prepare(sql).await?;
     let types = statement.columns().iter().map(|column| match column.type_().name() {
         "varchar" | "bpchar" | "name" | "regtype" | "regclass" => "text",
+        "_varchar" | "_bpchar" => "_text",
         "json" => "jsonb",
+        _ if matches!(column.type_().kind(), Kind::Array(element) if matches!(element.kind(), Kind::Composite(_))) => "_record",
         _ if matches!(column.type_().kind(), Kind::Composite(_)) => "record",
         _ if matches!(column.type_().kind(), Kind::Enum(_)) => "text",
         other => other,

@@ -1,6 +1,6 @@
 //! What `conformance.rs` cannot ask PostgreSQL, or cannot roll back: type DDL, STRUCT and MAP, and the time zones of views and clients.
 
-use crate::harness::{Server, tell};
+use crate::harness::{Server, refused, rows, run, tell};
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
 
 /// Runs lines of `statement => rows or SQLSTATE`. A line without an arrow must succeed and return nothing.
@@ -103,4 +103,19 @@ async fn clients_have_their_time_zones_and_views_keep_theirs() {
     let address: std::net::IpAddr = "2001:db8::1".parse().unwrap();
     let row = client.query_one("SELECT $1::inet + 1, host($1)", &[&address]).await.unwrap();
     assert_eq!((row.get::<_, std::net::IpAddr>(0).to_string().as_str(), row.get(1)), ("2001:db8::2", "2001:db8::1"));
+}
+
+#[tokio::test]
+async fn lengths_hold_in_arrays_and_copies_and_default_may_name_a_generated_column() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start(dir.path());
+    let client = server.connect().await;
+    run(&client, "CREATE TABLE t (a int, twice int GENERATED ALWAYS AS (a * 2) STORED, tags varchar(2)[], code char(3))").await;
+    assert_eq!(refused(&client, "INSERT INTO t (tags) VALUES ('{ab,abc}')").await.0, "22001");
+    assert_eq!(refused(&client, "INSERT INTO t (a, twice) VALUES (1, DEFAULT), (2, 5)").await.0, "428C9");
+    run(&client, "INSERT INTO t VALUES (1, DEFAULT, '{ab}', 'x'); INSERT INTO t (twice, a) VALUES (DEFAULT, 2)").await;
+    run(&client, "UPDATE t SET a = a + 1, twice = DEFAULT").await;
+    assert_eq!(rows(&client, "SELECT twice FROM t ORDER BY a").await, [["4"], ["6"]]);
+    run(&client, "CREATE TABLE copied AS SELECT code, code::text AS plain FROM t WHERE a = 2").await;
+    assert_eq!(rows(&client, "SELECT code, plain, 'con'\n'tinued' FROM copied").await, [["x  ", "x", "continued"]]);
 }

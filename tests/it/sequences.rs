@@ -52,3 +52,13 @@ async fn numbers_are_given_once_and_survive_a_crash() {
     run(&client, "DROP TABLE t; DROP TABLE always").await;
     assert_eq!(value(&client, "SELECT count(*) FROM pg_class WHERE relkind = 'S'").await, "0");
 }
+
+#[tokio::test]
+async fn nextval_numbers_rows_in_their_sort_order() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start(dir.path());
+    let client = server.connect().await;
+    run(&client, "CREATE SEQUENCE s; CREATE TABLE t (a int PRIMARY KEY); INSERT INTO t VALUES (1), (2), (3)").await;
+    assert_eq!(rows(&client, "SELECT nextval('s'), a FROM t ORDER BY -a").await, [["1", "3"], ["2", "2"], ["3", "1"]]);
+    assert_eq!(rows(&client, "SELECT nextval('s'), a FROM t ORDER BY -a LIMIT 2").await, [["4", "3"], ["5", "2"]]);
+}

@@ -3,6 +3,7 @@
 use super::kernel::Call;
 use super::types::Type;
 use super::{Overload, Returns};
+use crate::ordering::comparable;
 use arrow::array::{
     Array, ArrayRef, AsArray, BooleanArray, DynComparator, Int32Array, ListArray, StringArray, StructArray, make_comparator,
     new_empty_array,
@@ -235,6 +236,20 @@ fn subscripts(call: &Call<'_>) -> Result<ArrayRef> {
     Ok(Arc::new(ListArray::from_iter_primitive::<Int32Type, _, _>(lists)))
 }
 
+/// The number of sorted thresholds that are not above a value.
+fn bucket(call: &Call<'_>) -> Result<ArrayRef> {
+    let thresholds = elements(call, 1);
+    let compare = comparator(&comparable(thresholds.clone())?, &comparable(call.args[0].clone())?)?;
+    let each = |row: usize| {
+        let Some(list) = range(call, 1, row).filter(|_| !call.is_null(0, row)) else { return Ok(None) };
+        if list.clone().any(|at| thresholds.is_null(at)) {
+            return Err(Error::user(SqlState::NULL_NOT_ALLOWED, "thresholds array must not contain NULLs"));
+        }
+        Ok(Some(list.collect::<Vec<_>>().partition_point(|at| compare(*at, call.at(0, row)).is_le()) as i32))
+    };
+    Ok(Arc::new((0..call.rows).map(each).collect::<Result<Int32Array>>()?))
+}
+
 fn shown_dimensions(call: &Call<'_>) -> Result<ArrayRef> {
     let lists = call.args[0].as_list::<i32>();
     let each = |row: usize| {
@@ -271,6 +286,7 @@ pub(super) fn all() -> Vec<Overload> {
         new("array_fill", &[Element, Type::List(&Int4)], list, fill),
         new("eddy_expandarray", &[Array], Returns::Numbered, numbered),
         new("eddy_subscripts", &[Array, Int4], Returns::Type(Type::List(&Int4)), subscripts),
+        new("width_bucket", &[Element, Array], int, bucket),
         new("trim_array", &[Array, Int4], list, trim),
         new("@>", &[Array, Array], truth, |call| compare(call, 1, 0, true)),
         new("<@", &[Array, Array], truth, |call| compare(call, 0, 1, true)),

@@ -6,14 +6,19 @@ use super::arrays::{Lists, elements, number, range};
 use super::kernel::Call;
 use super::types::Type;
 use super::{Overload, Returns};
+use crate::assignment::assign;
 use crate::ordering;
-use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, ListArray, StructArray, UInt32Array, new_null_array};
+use crate::pg_types::TIMESTAMP;
+use arrow::array::{
+    Array, ArrayRef, AsArray, BooleanArray, ListArray, StructArray, TimestampMicrosecondArray, UInt32Array, new_null_array,
+};
 use arrow::buffer::OffsetBuffer;
 use arrow::compute::kernels::{cmp, comparison};
 use arrow::compute::{is_null, nullif, take};
-use arrow::datatypes::{DataType, Field};
+use arrow::datatypes::{DataType, Field, TimestampMicrosecondType};
 use datafusion::logical_expr::Expr;
 use datafusion::scalar::ScalarValue;
+use eddyline_types::time_zone::Zone;
 use eddyline_types::{Error, Result, SqlState};
 use std::sync::Arc;
 
@@ -172,6 +177,37 @@ fn field(call: &Call<'_>) -> Result<ArrayRef> {
     Ok(nullif(values.ok_or_else(|| Error::internal("a row lacks a field"))?, &is_null(&rows)?)?)
 }
 
+/// A cast of arrays or rows whose times convert in a zone.
+fn cast_in_zone(values: &ArrayRef, to: &DataType, zone: Zone) -> Result<ArrayRef> {
+    let shifted = |times: &ArrayRef, shift: &dyn Fn(i64) -> i64| {
+        let times: TimestampMicrosecondArray = assign(times, &TIMESTAMP)?.as_primitive::<TimestampMicrosecondType>().unary(shift);
+        assign(&(Arc::new(times) as ArrayRef), to)
+    };
+    match (values.data_type(), to) {
+        (DataType::List(_), DataType::List(element)) => {
+            let (_, offsets, items, nulls) = values.as_list::<i32>().clone().into_parts();
+            Ok(Arc::new(ListArray::try_new(element.clone(), offsets, cast_in_zone(&items, element.data_type(), zone)?, nulls)?))
+        }
+        (DataType::Struct(_), DataType::Struct(fields)) => {
+            let columns = values.as_struct().columns().iter().zip(fields).map(|(part, field)| cast_in_zone(part, field.data_type(), zone));
+            Ok(Arc::new(StructArray::try_new(fields.clone(), columns.collect::<Result<_>>()?, values.nulls().cloned())?))
+        }
+        (DataType::Timestamp(_, Some(_)), DataType::Timestamp(_, None) | DataType::Date32 | DataType::Time64(_)) => {
+            shifted(values, &|instant| zone.to_local(instant))
+        }
+        (DataType::Timestamp(_, None) | DataType::Date32, DataType::Timestamp(_, Some(_))) => {
+            shifted(values, &|local| zone.to_instant(local))
+        }
+        _ => assign(values, to),
+    }
+}
+
+/// The texts in an array, cut to a number of characters.
+fn truncated(call: &Call<'_>) -> Result<ArrayRef> {
+    let left = |texts: &ArrayRef| super::evaluate("left", vec![texts.clone(), call.args[1].slice(0, 1)]);
+    super::enums::map_elements(&column(call, 0)?, &left)
+}
+
 pub(super) fn all() -> Vec<Overload> {
     use Type::{Any, AnyArray, AnyElement, Bool, Bytea, Int4, Text};
     let new = |name, args, variadic, returns, kernel| Overload { name, args, variadic, returns, kernel };
@@ -185,6 +221,10 @@ pub(super) fn all() -> Vec<Overload> {
         new("eddy_length", &[AnyArray], false, Returns::Type(Int4), |call| Ok(arrow::compute::kernels::length::length(&call.args[0])?)),
         new("eddy_row", &[Any], true, Returns::Like, row),
         new("eddy_field", &[Any, Any, Int4], false, Returns::Like, field),
+        new("eddy_cast_in_zone", &[Any, Any, Text], false, Returns::Like, |call| {
+            cast_in_zone(&column(call, 1)?, call.result, Zone::named(call.args[2].as_string::<i32>().value(0))?)
+        }),
+        new("eddy_truncated", &[AnyArray, Int4], false, Returns::List, truncated),
         new("eddy_sort_key", &[Any], false, Returns::Type(Bytea), |call| Ok(Arc::new(ordering::sort_keys(&call.args[0])?))),
         new("eddy_pack", &[Any], false, Returns::Type(Bytea), |call| ordering::pack(&call.args[0])),
         new("eddy_unpack", &[Any, Bytea], false, Returns::Like, |call| ordering::unpack(call.args[1].as_binary(), call.result)),

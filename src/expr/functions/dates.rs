@@ -189,7 +189,7 @@ fn round_micros(micros: i64, digits: i32, origin: i64) -> i64 {
 const POSTGRES_EPOCH: i64 = 10_957 * DAY;
 
 /// The interval with these sums of fields, divided by `count`.
-fn interval_quotient(months: i64, days: i64, micros: i64, count: i64) -> Result<IntervalMonthDayNano> {
+pub(super) fn interval_quotient(months: i64, days: i64, micros: i64, count: i64) -> Result<IntervalMonthDayNano> {
     let field = |sum: i64| i32::try_from(sum).map_err(|_| out_of_range("interval"));
     let mut value = scale(IntervalMonthDayNano::new(field(months)?, field(days)?, 0), 1.0 / count as f64).map_err(from_arrow)?;
     let micros = if count == 1 { micros } else { (micros as f64 / count as f64).round_ties_even() as i64 };
@@ -200,7 +200,7 @@ fn interval_quotient(months: i64, days: i64, micros: i64, count: i64) -> Result<
 pub(super) fn all() -> Vec<Overload> {
     functions! {
         "eddy_add_in_zone"(time: Timestamptz, by: Interval, zone: Text) -> Timestamptz { add_in(Zone::named(zone)?, time, by) }
-        "eddy_date_trunc"(field: Text, time: Timestamptz, zone: Text) -> Timestamptz { truncate_in(Zone::named(zone)?, field, time) }
+        "eddy_date_trunc"(field: Text, time: Timestamptz, zone: Text) -> Timestamptz { truncate_in(Zone::named(zone)?, &crate::dates::lower_unit(field), time) }
         "eddy_round_time"(time: Timestamp, digits: Int4) -> Timestamp { round_micros(time, digits, POSTGRES_EPOCH) }
         "eddy_round_time"(time: Timestamptz, digits: Int4) -> Timestamptz { round_micros(time, digits, POSTGRES_EPOCH) }
         "eddy_round_time"(time: Time, digits: Int4) -> Time { round_micros(time, digits, 0) }

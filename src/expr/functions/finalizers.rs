@@ -1,7 +1,8 @@
 //! The last step of aggregates that collect their input in an array.
 
 use super::arrays::{Lists, elements, range};
-use super::containers::lists;
+use super::containers::{column, lists};
+use super::enums::map_elements;
 use super::kernel::Call;
 use super::types::Type;
 use super::{Overload, Returns};
@@ -85,10 +86,32 @@ fn percentiles(call: &Call<'_>, interpolate: bool) -> Result<ArrayRef> {
     lists(picked, &lengths)
 }
 
+/// The second field of each row in an array. The first argument is a NULL of the result type.
+fn second_fields(call: &Call<'_>) -> Result<ArrayRef> {
+    map_elements(&column(call, 1)?, &|rows| Ok(rows.as_struct().column(1).clone()))
+}
+
+/// The sum of an array of intervals, or their mean if the second argument is set.
+fn interval_total(call: &Call<'_>) -> Result<ArrayRef> {
+    let values = elements(call, 0);
+    let total = |row: usize| {
+        let (mut sums, mut count) = ([0i64; 3], 0);
+        for at in range(call, 0, row).into_iter().flatten().filter(|at| values.is_valid(*at)) {
+            let value = values.as_primitive::<IntervalMonthDayNanoType>().value(at);
+            let parts = [value.months.into(), value.days.into(), value.nanoseconds / 1000];
+            (sums, count) = ([0, 1, 2].map(|part| sums[part].saturating_add(parts[part])), count + 1);
+        }
+        let divisor = if call.args[1].as_boolean().true_count() > 0 { count } else { 1 };
+        (count > 0).then(|| super::dates::interval_quotient(sums[0], sums[1], sums[2], divisor)).transpose()
+    };
+    Ok(Arc::new((0..call.rows).map(total).collect::<Result<IntervalMonthDayNanoArray>>()?))
+}
+
 /// False for each count of source rows that change one target row, or the error that there are several.
 fn merge_repeats(call: &Call<'_>) -> Result<ArrayRef> {
     if arrow::compute::max(call.args[0].as_primitive::<arrow::datatypes::Int64Type>()) > Some(1) {
-        return Err(Error::user(SqlState::CARDINALITY_VIOLATION, "MERGE command cannot affect row a second time"));
+        let command = call.args[1].as_string::<i32>().value(0);
+        return Err(Error::user(SqlState::CARDINALITY_VIOLATION, format!("{command} command cannot affect row a second time")));
     }
     Ok(Arc::new(arrow::array::BooleanArray::from(vec![false; call.rows])))
 }
@@ -97,7 +120,9 @@ pub(super) fn all() -> Vec<Overload> {
     use Type::{AnyArray, Bool, Float8, List};
     let new = |name, args, returns, kernel| Overload { name, args, variadic: false, returns, kernel };
     vec![
-        new("eddy_merge_repeats", &[Type::Int8], Returns::Type(Bool), merge_repeats),
+        new("eddy_merge_repeats", &[Type::Int8, Type::Text], Returns::Type(Bool), merge_repeats),
+        new("eddy_second_fields", &[Type::Any, Type::Any], Returns::Like, second_fields),
+        new("eddy_interval_total", &[List(&Type::Interval), Bool], Returns::Type(Type::Interval), interval_total),
         new("eddy_sorted", &[AnyArray, Bool, Bool, Bool], Returns::List, sorted),
         new("eddy_joined", &[AnyArray, AnyArray], Returns::Element, joined),
         new("eddy_percentile_cont", &[AnyArray, List(&Float8)], Returns::List, |call| percentiles(call, true)),

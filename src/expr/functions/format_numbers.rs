@@ -48,18 +48,28 @@ fn parse(pattern: &str) -> Result<Template> {
     let (mut rest, mut behind_point) = (pattern, false);
     while let Some(first) = rest.chars().next() {
         if let Some(quoted) = rest.strip_prefix('"') {
-            let end = quoted.find('"').unwrap_or(quoted.len());
-            t.items.push(Item::Text(quoted[..end].to_owned()));
-            rest = quoted.get(end + 1..).unwrap_or("");
+            let (mut letters, mut text) = (quoted.chars(), String::new());
+            while let Some(letter) = letters.next().filter(|letter| *letter != '"') {
+                text.extend(if letter == '\\' { letters.next() } else { Some(letter) });
+            }
+            t.items.push(Item::Text(text));
+            rest = letters.as_str();
             continue;
         }
-        let word = ["EEEE", "FM", "MI", "PL", "PR", "RN", "SG", "TH", "D", "G", "L", "S", "V"]
+        if let Some(after) = rest.strip_prefix("\\\"") {
+            t.items.push(Item::Text("\"".into()));
+            rest = after;
+            continue;
+        }
+        let word = ["EEEE", "FM", "MI", "PL", "PR", "RN", "SG", "TH", "B", "C", "D", "G", "L", "S", "V"]
             .into_iter()
             .find(|w| rest.get(..w.len()).is_some_and(|r| r == *w || r == w.to_ascii_lowercase()));
         let small = first.is_ascii_lowercase();
         rest = &rest[word.map_or(first.len_utf8(), str::len)..];
         match word {
             Some("FM") => t.plain = true,
+            // PostgreSQL accepts these two and prints nothing for them.
+            Some("B" | "C") => {}
             Some("PR") => t.brackets = true,
             Some("RN") => t.roman = Some(!small),
             Some("EEEE") => t.scientific = true,
@@ -167,7 +177,9 @@ impl Writer<'_> {
         let zeros_from =
             t.items.iter().filter(|i| matches!(i, Item::Digit { .. })).take(t.before).position(|i| *i == Item::Digit { zero: true });
         // A zero before the point is written where nothing follows it.
-        let needed = if self.whole.is_empty() && t.after == 0 { 1 } else { self.whole.len() };
+        let mut after_point = t.items.iter().skip_while(|i| **i != Item::Point);
+        let is_bare = t.plain && self.fraction.bytes().all(|d| d == b'0') && after_point.all(|i| *i != Item::Digit { zero: true });
+        let needed = if self.whole.is_empty() && (t.after == 0 || is_bare) { 1 } else { self.whole.len() };
         let first = t.before.saturating_sub(needed).min(zeros_from.unwrap_or(usize::MAX));
         let own_sign = t.items.iter().any(|i| matches!(i, Item::Sign(s) if *s != "S")) || t.brackets;
         let place_of_s = t.items.iter().position(|i| *i == Item::Sign("S"));
@@ -224,6 +236,7 @@ impl Writer<'_> {
                 Item::Comma if begun => out.push(','),
                 Item::Comma if !t.plain => out.push(' '),
                 Item::Comma => {}
+                Item::Point if t.after == 0 && !is_overflow && t.plain => {}
                 Item::Point => {
                     begin(&mut out, &mut begun);
                     out.push('.');
@@ -329,7 +342,10 @@ fn to_number(text: &str, pattern: &str) -> Result<i256> {
                 }
             }
             Item::Comma => rest = rest.strip_prefix(',').unwrap_or(rest),
-            Item::Text(literal) => literal.chars().for_each(|_| rest = rest.chars().next().map_or(rest, |c| &rest[c.len_utf8()..])),
+            // Each character skips one that is not part of the number.
+            Item::Text(literal) => {
+                literal.chars().for_each(|_| rest = rest.strip_prefix(|c: char| !c.is_ascii_digit() && !".,+-".contains(c)).unwrap_or(rest))
+            }
             Item::Sign(_) => {}
             Item::Ordinal(_) => rest = rest.get(2..).unwrap_or(""),
         }

@@ -283,7 +283,8 @@ fn field(f: &Fields, name: &str, plain: bool) -> Result<Cow<'static, str>> {
         "CC" => number(if f.year > 0 { (f.year - 1) / 100 + 1 } else { f.year / 100 - 1 }, 2),
         "J" => Ok((f.date.unwrap_or(0) + 2_440_588).to_string().into()),
         "Q" => Ok(((f.month - 1) / 3 + 1).to_string().into()),
-        "RM" => word(if f.month == 0 && f.date.is_none() { "" } else { ROMAN[(f.month - 1).rem_euclid(12) as usize] }, 4),
+        "RM" if f.month == 0 => word(["I", "", "XII"][(f.year.signum() + 1) as usize], 4),
+        "RM" => word(ROMAN[(if f.month < 0 { f.month } else { f.month - 1 }).rem_euclid(12) as usize], 4),
         "TZ" => Ok(f.zone.map(|(zone, instant)| zone.abbreviation_at(instant)).unwrap_or_default().into()),
         "OF" => Ok(offset_text(f.offset() / 60 * 60).into()),
         "TZH" => Ok(offset_text(f.offset())[..3].to_owned().into()),
@@ -319,6 +320,9 @@ struct Found {
     second: i64,
     micros: i64,
     of_day: Option<i64>,
+    is_west: bool,
+    /// Input is left over, or ends before the template.
+    is_partial: bool,
     zone_hours: i64,
     zone_minutes: i64,
 }
@@ -405,6 +409,7 @@ fn read(text: &str, items: &[Item]) -> Result<Found> {
         };
         rest = rest.trim_start();
         if rest.is_empty() {
+            found.is_partial = true;
             break;
         }
         match name {
@@ -448,8 +453,10 @@ fn read(text: &str, items: &[Item]) -> Result<Found> {
             }
             _ => {}
         }
-        let limit = if is_number(items.get(i + 1)) && !plain || name.starts_with("FF") || matches!(name, "MS" | "US") {
+        let limit = if is_number(items.get(i + 1)) && !plain || matches!(name, "MS" | "US") {
             width(name)
+        } else if name.starts_with("FF") {
+            width("US")
         } else {
             usize::MAX
         };
@@ -461,7 +468,11 @@ fn read(text: &str, items: &[Item]) -> Result<Found> {
             invalid(format!("invalid value \"{shown}\" for \"{name}\"")).with_detail("Value must be an integer.")
         })?;
         rest = after;
+        if value.abs() > i64::from(i32::MAX) || (name.starts_with("TZ") && value.abs() > 59) {
+            return Err(Error::user(SqlState::DATETIME_OVERFLOW, format!("value for \"{name}\" in source string is out of range")));
+        }
         found.take(name, value, digits);
+        found.is_west |= name == "TZH" && number.starts_with('-');
         if name == "Y,YYY"
             && let Some(after) = rest.strip_prefix(',')
         {
@@ -473,7 +484,35 @@ fn read(text: &str, items: &[Item]) -> Result<Found> {
             rest = rest.get(2..).unwrap_or("");
         }
     }
+    found.is_partial |= !rest.trim().is_empty();
     Ok(found)
+}
+
+/// What a template reads from a whole text.
+#[derive(Clone, Copy)]
+pub(super) struct TemplateValue {
+    pub has_date: bool,
+    pub has_time: bool,
+    /// The wall-clock time.
+    pub micros: i64,
+    /// Seconds east of Greenwich.
+    pub offset: Option<i32>,
+}
+
+pub(super) fn read_whole(text: &str, pattern: &str) -> Result<TemplateValue> {
+    let items = template(pattern);
+    let found = read(text, &items)?;
+    if found.is_partial {
+        return Err(invalid(format!("input string \"{text}\" does not match the datetime format")));
+    }
+    let has = |test: &dyn Fn(&str) -> bool| items.iter().any(|item| matches!(item, Item::Field { name, .. } if test(name)));
+    let is_time = |name: &str| ["HH", "MI", "SS", "MS", "US", "FF", "AM", "PM", "A.M", "P.M"].iter().any(|start| name.starts_with(start));
+    Ok(TemplateValue {
+        has_date: has(&|name| !is_time(name) && !name.starts_with("TZ")),
+        has_time: has(&is_time),
+        micros: found.moment(text)? + found.offset() * SECOND,
+        offset: has(&|name| name.starts_with("TZ")).then_some(found.offset() as i32),
+    })
 }
 
 fn is_signed(item: Option<&Item>) -> bool {
@@ -520,7 +559,10 @@ impl Found {
             "TZH" => self.zone_hours = value,
             "TZM" => self.zone_minutes = value,
             // A fraction has as many digits as are written.
-            "MS" | "US" | "FF1" | "FF2" | "FF3" | "FF4" | "FF5" | "FF6" => self.micros = value * 10i64.pow(6 - digits.min(6) as u32),
+            "MS" | "US" | "FF1" | "FF2" | "FF3" | "FF4" | "FF5" | "FF6" => {
+                let step = 10i64.pow(6 - width(name) as u32);
+                self.micros = (value * 10i64.pow(6 - digits.min(6) as u32) + step / 2) / step * step;
+            }
             _ => {}
         }
     }
@@ -541,10 +583,9 @@ impl Found {
             };
         }
         if self.before_christ {
-            year = 1 - year;
-        } else if year < 0 {
-            year += 1;
+            year = -year;
         }
+        year += i64::from(year < 0);
         if let (Some(year), of_week) = (self.iso_year.or(self.iso_week.and(self.year)), self.weekday.unwrap_or(1)) {
             let fourth = Fields::first_day(year) + 3;
             let monday = fourth - (fourth + 3).rem_euclid(7);
@@ -568,6 +609,11 @@ impl Found {
         small(self.month.unwrap_or(1)).zip(small(day)).and_then(|(month, day)| days_from_civil(year, month, day)).ok_or_else(wrong)
     }
 
+    /// Seconds east of Greenwich.
+    fn offset(&self) -> i64 {
+        (self.zone_hours.abs() * 60 + self.zone_minutes) * if self.is_west { -60 } else { 60 }
+    }
+
     fn moment(&self, text: &str) -> Result<i64> {
         let wrong = || Error::user(SqlState::DATETIME_OVERFLOW, format!("date/time field value out of range: \"{text}\""));
         let mut hour = self.hour.unwrap_or(0);
@@ -587,7 +633,7 @@ impl Found {
             return Err(wrong());
         }
         let of_day = self.of_day.unwrap_or((hour * 60 + minute) * 60 + second);
-        let zone = (self.zone_hours * 60 + self.zone_minutes * self.zone_hours.signum().max(-1)) * 60;
+        let zone = self.offset();
         let days = self.days(text)?;
         days.checked_mul(DAY).and_then(|d| d.checked_add((of_day - zone) * SECOND + self.micros)).ok_or_else(wrong)
     }

@@ -26,6 +26,15 @@ impl<'a> JsonColumn<'a> {
     pub fn write(&self, row: usize, out: &mut Vec<u8>) -> Result<()> {
         write(&self.text, self.array, row, out)
     }
+
+    /// A value as the key of an object: scalars are spelt as in JSON.
+    fn key(&self, row: usize) -> Result<String> {
+        if !matches!(self.text, TextColumn::Bool(_) | TextColumn::Timestamp(..)) {
+            return Ok(self.text.text(row));
+        }
+        let mut bytes = Vec::new();
+        self.write(row, &mut bytes).map(|()| to_text(Json(&bytes)).unwrap_or_default())
+    }
 }
 
 fn write(column: &TextColumn<'_>, array: &dyn Array, row: usize, out: &mut Vec<u8>) -> Result<()> {
@@ -94,7 +103,11 @@ fn strings(list: &ArrayRef) -> impl Iterator<Item = Option<&str>> {
 
 /// An array filled with nulls up to the subscript that is about to be assigned.
 fn padded(json: Json<'_>, path: &ArrayRef) -> Result<Vec<u8>> {
-    let index = strings(path).next().flatten().and_then(|step| step.parse::<usize>().ok());
+    let index = strings(path).next().flatten().and_then(|step| step.parse::<i64>().ok());
+    if let Some(index) = index.filter(|index| json.kind() == json::Kind::Array && *index < -(json.len() as i64)) {
+        return Err(invalid(format!("path element at position 1 is out of range: {index}")));
+    }
+    let index = index.and_then(|index| usize::try_from(index).ok());
     let Some(index) = index.filter(|index| json.kind() == json::Kind::Array && *index > json.len()) else { return Ok(json.0.to_vec()) };
     if index > super::containers::MAX_ELEMENTS {
         return Err(super::containers::too_large());
@@ -334,16 +347,7 @@ fn build_object(call: &Call<'_>) -> Result<ArrayRef> {
             if call.is_null(i, row) {
                 return Err(invalid(format!("argument {}: key must not be null", i + 1)));
             }
-            let key = match (&columns[i].text, columns[i].text.text(call.at(i, row))) {
-                (TextColumn::Bool(_), text) => {
-                    if text == "t" {
-                        "true".into()
-                    } else {
-                        "false".into()
-                    }
-                }
-                (_, text) => text,
-            };
+            let key = columns[i].key(call.at(i, row))?;
             columns[i + 1].write(call.at(i + 1, row), object.value(key))?;
         }
         object.write(out)
@@ -360,11 +364,13 @@ fn object_of_lists(call: &Call<'_>) -> Result<ArrayRef> {
             continue;
         }
         let (keys, values) = (keys.value(call.at(0, row)), values.value(call.at(1, row)));
-        let column = JsonColumn::new(values.as_ref());
+        let (names, column) = (JsonColumn::new(keys.as_ref()), JsonColumn::new(values.as_ref()));
         let mut object = ObjectBuilder::default();
-        for (i, key) in strings(&keys).enumerate() {
-            let key = key.ok_or_else(|| Error::user(SqlState::INVALID_PARAMETER_VALUE, "field name must not be null"))?;
-            column.write(i, object.value(key))?;
+        for i in 0..keys.len() {
+            if keys.is_null(i) {
+                return Err(invalid("field name must not be null"));
+            }
+            column.write(i, object.value(names.key(i)?))?;
         }
         Emit::<Jsonb>::emit(object.finish()?, &mut out)?;
     }
@@ -457,6 +463,15 @@ pub(super) fn all() -> Vec<Overload> {
         "eddy_jsonb_padded"(json: Jsonb, path: TextList) -> Jsonb { padded(json, &path) }
         "jsonb_set"(json: Jsonb, path: TextList, value: Jsonb) -> Jsonb { changed(json, &path, Change::Set { value, create: true }) }
         "jsonb_set"(json: Jsonb, path: TextList, value: Jsonb, create: Bool) -> Jsonb { changed(json, &path, Change::Set { value, create }) }
+        "eddy_jsonb_set_null"(json: Jsonb, path: TextList, create: Bool, treatment: Text) -> Jsonb {
+            match treatment {
+                "use_json_null" => changed(json, &path, Change::Set { value: json::NULL, create }),
+                "delete_key" => changed(json, &path, Change::Delete),
+                "return_target" => Ok(json.0.to_vec()),
+                "raise_exception" => Err(Error::user(SqlState::NULL_NOT_ALLOWED, "JSON value must not be null")),
+                _ => Err(invalid("null_value_treatment must be \"delete_key\", \"return_target\", \"use_json_null\", or \"raise_exception\"")),
+            }
+        }
         "jsonb_insert"(json: Jsonb, path: TextList, value: Jsonb) -> Jsonb { changed(json, &path, Change::Insert { value, after: false }) }
         "jsonb_insert"(json: Jsonb, path: TextList, value: Jsonb, after: Bool) -> Jsonb { changed(json, &path, Change::Insert { value, after }) }
         "jsonb_object"(pairs: TextList) -> Jsonb { object_of_pairs(&pairs) }
@@ -484,7 +499,7 @@ pub(super) fn all() -> Vec<Overload> {
     let jsonb = Returns::Type(Type::Jsonb);
     let new = |name, args, variadic, returns, kernel| Overload { name, args, variadic, returns, kernel };
     all.extend([
-        new("eddy_jsonb_object", &[Type::List(&Type::Text), Type::AnyArray], false, jsonb, object_of_lists),
+        new("eddy_jsonb_object", &[Type::Any, Type::Any], false, jsonb, object_of_lists),
         new("jsonb_build_array", &[Type::Any], true, jsonb, build_array),
         new("jsonb_build_array", &[], false, jsonb, build_array),
         new("jsonb_build_object", &[Type::Any], true, jsonb, build_object),

@@ -197,7 +197,10 @@ pub(super) fn all() -> Vec<Overload> {
         "sind"(a: Float8) -> Float8 { sine_of_degrees(bounded(a)?) + 0.0 }
         "cosd"(a: Float8) -> Float8 { cosine_of_degrees(bounded(a)?) + 0.0 }
         "tand"(a: Float8) -> Float8 { tangent_of_degrees(bounded(a)?) }
-        "cotd"(a: Float8) -> Float8 { 1.0 / tangent_of_degrees(bounded(a)?) + 0.0 }
+        "cotd"(a: Float8) -> Float8 {
+            let cotangent = 1.0 / tangent_of_degrees(bounded(a)?);
+            if cotangent.is_infinite() { cotangent.copysign(cosine_of_degrees(a) * a.signum()) } else { cotangent + 0.0 }
+        }
         "asind"(a: Float8) -> Float8 {
             within(a, a.abs() <= 1.0)?;
             arc_sine_degrees(a)

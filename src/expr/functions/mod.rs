@@ -30,6 +30,7 @@ mod text;
 mod type_of;
 mod variadic;
 
+pub use jsonpath::check as check_path;
 pub(crate) use numerics::{exp, ln};
 
 use crate::assignment::assign;
@@ -289,8 +290,10 @@ mod tests {
              Arithmetic, comparisons, conditional expressions, rounding, date fields, aggregates and window functions are listed under \
              [expressions](sql.md#expressions).\n\n\
              Differences from PostgreSQL, besides [the general ones](sql.md#differences-from-postgresql):\n\n\
-             - Regular expressions support neither backreferences nor lookahead. An alternation takes the first match, not the longest.\n\
-             - `array_fill` makes one dimension only.\n",
+             - In a regular expression each quantifier is greedy or not by itself. In PostgreSQL the first one decides for the whole match.\n\
+             - `array_fill` takes several dimensions only as `ARRAY[...]`, and no lower bounds.\n\
+             - The `id` of `.keyvalue()` in a JSON path identifies an object, but is not PostgreSQL's number.\n\
+             - `json_*` functions return JSONB, so their `pretty` argument must be false.\n",
         );
         for (chapter, overloads) in chapters() {
             let shown: Vec<&Overload> =

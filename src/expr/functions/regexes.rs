@@ -78,6 +78,7 @@ fn translate(pattern: &str) -> Result<String> {
                     'A' | 'd' | 'D' | 's' | 'S' | 'w' | 'W' | 'n' | 'r' | 't' | 'f' | 'v' | 'a' | 'x' | 'u' | 'U' => {
                         out.extend(['\\', next])
                     }
+                    'b' => out.push_str("\\x08"),
                     'e' => out.push_str("\\x1b"),
                     'B' => out.push_str("\\\\"),
                     '1'..='9' => out.extend(['\\', next]),
@@ -215,12 +216,15 @@ fn similar(pattern: &str, escape: &str) -> Result<String> {
     let mut in_brackets = false;
     // Two escaped quotes enclose what `substring` returns. What comes before them matches as little as it can.
     let mut separators = [")(", ")(?:"].into_iter();
+    let mut quantifiers: Vec<usize> = Vec::new();
     while let Some(c) = chars.next() {
         match c {
             c if Some(c) == mark => match chars.next() {
                 Some('"') if !in_brackets => {
                     let message = "SQL regular expression may not contain more than two escape-double-quote separators";
-                    out = if separators.len() == 2 { out.replace(".*", ".*?") } else { out };
+                    if separators.len() == 2 {
+                        quantifiers.iter().rev().for_each(|end| out.insert(*end, '?'));
+                    }
                     out.push_str(separators.next().ok_or_else(|| Error::user(SqlState("2200C"), message))?);
                 }
                 next => out.extend(next.into_iter().flat_map(|next| ['\\', next])),
@@ -236,7 +240,10 @@ fn similar(pattern: &str, escape: &str) -> Result<String> {
                 in_brackets = true;
                 out.push(c);
             }
-            '%' => out.push_str(".*"),
+            '%' | '*' | '+' | '?' | '}' => {
+                out.extend(if c == '%' { vec!['.', '*'] } else { vec![c] });
+                quantifiers.push(out.len());
+            }
             '_' => out.push('.'),
             '(' => out.push_str("(?:"),
             '\\' | '.' | '^' | '$' => out.extend(['\\', c]),

@@ -4,7 +4,10 @@ use super::Overload;
 use super::kernel::{Bool, Int4, Int8, Text, TextList, functions};
 use arrow::array::{Array, ArrayRef, AsArray};
 use eddyline_types::{Error, Result, SqlState};
+use regex::Regex;
 use std::borrow::Cow;
+use std::sync::LazyLock;
+use unicode_normalization::UnicodeNormalization;
 
 /// Bytes that a value may have, as in Postgres.
 const MAX_BYTES: usize = 1 << 30;
@@ -354,9 +357,42 @@ fn escaped(text: &str) -> Result<String> {
     Ok(out)
 }
 
+fn normalized(text: &str, form: &str) -> Result<String> {
+    Ok(match form.to_uppercase().as_str() {
+        "NFC" => text.nfc().collect(),
+        "NFD" => text.nfd().collect(),
+        "NFKC" => text.nfkc().collect(),
+        "NFKD" => text.nfkd().collect(),
+        _ => return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("invalid normalization form: {form}"))),
+    })
+}
+
+/// The parts of a qualified name. Unless `strict`, anything may follow it.
+fn identifiers(text: &str, strict: bool) -> Result<Vec<Option<String>>> {
+    static PART: LazyLock<Regex> =
+        LazyLock::new(|| Regex::new(r#"^\s*(?:"((?:[^"]|"")+)"|([A-Za-z_[^\x00-\x7f]][\w$[^\x00-\x7f]]*))\s*"#).expect("a valid pattern"));
+    let wrong = || Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("string is not a valid identifier: \"{text}\""));
+    let (mut parts, mut rest) = (Vec::new(), text);
+    loop {
+        let found = PART.captures(rest).ok_or_else(wrong)?;
+        parts.push(Some(found.get(1).map_or_else(|| found[2].to_ascii_lowercase(), |quoted| quoted.as_str().replace("\"\"", "\""))));
+        rest = &rest[found[0].len()..];
+        match rest.strip_prefix('.') {
+            Some(next) => rest = next,
+            None if strict && !rest.is_empty() => return Err(wrong()),
+            None => return Ok(parts),
+        }
+    }
+}
+
 pub(super) fn all() -> Vec<Overload> {
     let mut all = functions! {
         "length"(text: Text) -> Int4 { length(text) as i32 }
+        "normalize"(text: Text) -> Text { normalized(text, "NFC") }
+        "normalize"(text: Text, form: Text) -> Text { normalized(text, form) }
+        "is_normalized"(text: Text, form: Text) -> Bool { normalized(text, form)? == text }
+        "parse_ident"(text: Text) -> TextList { identifiers(text, true) }
+        "parse_ident"(text: Text, strict: Bool) -> TextList { identifiers(text, strict) }
         "char_length"(text: Text) -> Int4 { length(text) as i32 }
         "character_length"(text: Text) -> Int4 { length(text) as i32 }
         "octet_length"(text: Text) -> Int4 { text.len() as i32 }

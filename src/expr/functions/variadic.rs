@@ -1,5 +1,6 @@
 //! Functions of arguments of any type and number: `concat`, `format`, `||` with text on one side, counts of NULLs.
 
+use super::arrays::{elements, range};
 use super::kernel::Call;
 use super::text::{quote_ident, quote_literal};
 use super::types::Type;
@@ -32,6 +33,9 @@ impl<'a> Texts<'a> {
         Some(match (&self.columns[argument], text.as_str()) {
             (TextColumn::Bool(_), "t") => "true".into(),
             (TextColumn::Bool(_), _) => "false".into(),
+            (TextColumn::Network(values), _) => {
+                eddyline_types::network::Network::decode(values.value(self.call.at(argument, row))).text(true)
+            }
             _ => text,
         })
     }
@@ -144,6 +148,16 @@ fn format(template: &str, t: &Texts<'_>, row: usize) -> Result<String> {
     Ok(out)
 }
 
+/// `format(template, VARIADIC array)`.
+fn format_array(call: &Call<'_>) -> Result<ArrayRef> {
+    let values = elements(call, 1);
+    texts(call, |t, row| {
+        let listed = range(call, 1, row).into_iter().flatten().map(|at| values.slice(at, 1));
+        let spread = Call { args: [call.args[0].slice(0, 1)].into_iter().chain(listed).collect(), rows: 1, result: call.result };
+        t.get(0, row).map(|template| format(&template, &Texts::new(&spread), 0)).transpose()
+    })
+}
+
 fn count(call: &Call<'_>, of_null: bool) -> Result<ArrayRef> {
     let counted = (0..call.rows).map(|row| (0..call.args.len()).filter(|i| call.is_null(*i, row) == of_null).count() as i32);
     Ok(Arc::new(Int32Array::from_iter_values(counted)))
@@ -191,6 +205,7 @@ pub(super) fn all() -> Vec<Overload> {
         new("format", &[Type::Text, Type::Any], true, text, |call| {
             texts(call, |t, row| t.get(0, row).map(|template| format(&template, t, row)).transpose())
         }),
+        new("eddy_format", &[Type::Text, Type::AnyArray], false, text, format_array),
         new("||", &[Type::Text, Type::AnyNonArray], false, text, join),
         new("||", &[Type::AnyNonArray, Type::Text], false, text, join),
         new("quote_literal", &[Type::AnyElement], false, text, |call| texts(call, |t, row| Ok(t.cast(0, row).map(|v| quote_literal(&v))))),

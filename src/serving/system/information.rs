@@ -138,7 +138,7 @@ fn column_rows(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
             let user_type = super::types::of_column(catalog, column);
             let full = column.type_name();
             let digits = column.declared.as_ref().and_then(|of| of.precision).map_or(6, i32::from);
-            let name = match column.length {
+            let name = match column.text_length() {
                 Some(length) => length.type_name(),
                 None if full.ends_with("[]") => "ARRAY",
                 None if user_type.is_some() => "USER-DEFINED",
@@ -154,7 +154,7 @@ fn column_rows(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
                 ("identity_generation", maybe_text(identity)),
                 ("is_nullable", yes_no(!column.is_required())),
                 ("data_type", text(name)),
-                ("character_maximum_length", ScalarValue::Int32(column.length.map(|l| l.chars as i32))),
+                ("character_maximum_length", ScalarValue::Int32(column.text_length().map(|l| l.chars as i32))),
                 ("numeric_precision", ScalarValue::Int32(precision)),
                 ("numeric_scale", ScalarValue::Int32(scale)),
                 ("datetime_precision", ScalarValue::Int32(column.data_type.is_temporal().then_some(digits))),

@@ -341,11 +341,11 @@ fn system_relations() -> impl Iterator<Item = (i32, &'static str, &'static str)>
 fn attributes(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
     for relation in visible(catalog).filter(|r| r.index.is_none()) {
         for (number, (position, column)) in shown(relation).enumerate() {
-            let (type_oid, length) = match column.length {
+            let (type_oid, length) = match column.text_length() {
                 Some(limited) => (if limited.blanks_ignored { 1042 } else { 1043 }, -1),
                 None => super::types::oid_of_column(catalog, column).map_or_else(|| type_oid(&column.data_type), |oid| (oid, -1)),
             };
-            let modifier = column.length.map_or_else(|| sql_types::type_modifier(&column.data_type), |l| l.chars as i32 + 4);
+            let modifier = column.text_length().map_or_else(|| sql_types::type_modifier(&column.data_type), |l| l.chars as i32 + 4);
             let is_text = matches!(type_oid, 25 | 1042 | 1043);
             rows.push(&[
                 ("attrelid", int(oid(relation))),

@@ -6,7 +6,7 @@ use super::{Binder, parse_stored_expr, types};
 use crate::parse::nested_types::SEPARATOR;
 use arrow::datatypes::{DataType, Field};
 use eddyline_protocol::declared::DeclaredType;
-use eddyline_protocol::{ColumnDef, RelationKind};
+use eddyline_protocol::{ColumnDef, RelationKind, TextLength};
 use eddyline_types::{Error, Result, SqlState, map, sql_types};
 use sqlparser::ast::{self, ArrayElemTypeDef, DataType as Sql};
 use std::sync::Arc;
@@ -54,7 +54,8 @@ impl Binder<'_> {
             _ if depth > MAX_DEPTH => Err(too_complex()),
             (Sql::Array(ArrayElemTypeDef::AngleBracket(inner) | ArrayElemTypeDef::SquareBracket(inner, _)), _) => {
                 let element = self.type_at(inner, depth + 1)?;
-                Ok(ColumnDef { data_type: DataType::new_list(element.data_type, true), length: None, ..element })
+                let length = element.length.map(|length| TextLength { blanks_ignored: false, ..length });
+                Ok(ColumnDef { data_type: DataType::new_list(element.data_type, true), length, ..element })
             }
             (Sql::Custom(name, modifiers), Err(unknown)) if modifiers.is_empty() => match path(name)?[0].strip_prefix(SEPARATOR) {
                 Some(parts) => self.nested_type(&parts.split(SEPARATOR).collect::<Vec<_>>(), depth),

@@ -27,10 +27,10 @@ fn figure(expr: &Expr) -> Option<(String, bool)> {
     match expr {
         Expr::Identifier(ident) => Some((fold(&ident.value, ident.quote_style.is_some()), true)),
         Expr::CompoundIdentifier(parts) => parts.last().map(|i| (fold(&i.value, i.quote_style.is_some()), true)),
-        Expr::CompoundFieldAccess { root, access_chain } => match access_chain.last() {
-            Some(sqlparser::ast::AccessExpr::Dot(field)) => figure(field),
-            _ => figure(root),
-        },
+        Expr::CompoundFieldAccess { root, access_chain } => figure(access_chain.iter().fold(root, |last, step| match step {
+            sqlparser::ast::AccessExpr::Dot(field) => field,
+            sqlparser::ast::AccessExpr::Subscript(_) => last,
+        })),
         Expr::Nested(inner) | Expr::Collate { expr: inner, .. } => figure(inner),
         Expr::Function(f) => {
             let last = f.name.0.last().and_then(|p| p.as_ident())?;
@@ -50,7 +50,9 @@ fn figure(expr: &Expr) -> Option<(String, bool)> {
         Expr::Exists { .. } => strong("exists"),
         Expr::Extract { .. } => strong("extract"),
         Expr::Position { .. } => strong("position"),
-        Expr::Substring { .. } => strong("substring"),
+        Expr::Substring { shorthand, .. } => strong(if *shorthand { "substr" } else { "substring" }),
+        Expr::QualifiedWildcard(table, _) => table.0.last()?.as_ident().and_then(|name| figure(&Expr::Identifier(name.clone()))),
+        Expr::IsNormalized { negated: false, .. } => strong("is_normalized"),
         Expr::Overlay { .. } => strong("overlay"),
         Expr::Ceil { .. } => strong("ceil"),
         Expr::Floor { .. } => strong("floor"),
@@ -62,7 +64,6 @@ fn figure(expr: &Expr) -> Option<(String, bool)> {
         },
         Expr::Tuple(_) => strong("row"),
         Expr::Subquery(query) => first_item(query),
-        Expr::Value(v) if matches!(v.value, sqlparser::ast::Value::Boolean(_)) => Some(("bool".into(), false)),
         _ => None,
     }
 }
@@ -74,6 +75,8 @@ fn first_item(query: &Query) -> Option<(String, bool)> {
             SelectItem::ExprWithAlias { alias, .. } => Some((fold(&alias.value, alias.quote_style.is_some()), true)),
             _ => None,
         },
+        SetExpr::Values(_) => Some(("column1".into(), true)),
+        SetExpr::Query(inner) => first_item(inner),
         _ => None,
     }
 }
@@ -89,7 +92,8 @@ fn type_name(sql: &sqlparser::ast::DataType) -> String {
         Ok(A::Float32) => "float4".into(),
         Ok(A::Float64) => "float8".into(),
         Ok(A::Utf8) if matches!(sql, sqlparser::ast::DataType::Text) => "text".into(),
-        Ok(A::Utf8) => "varchar".into(),
+        Ok(A::Utf8) if matches!(sql, sqlparser::ast::DataType::Char(_) | sqlparser::ast::DataType::Character(_)) => "bpchar".into(),
+        Ok(A::Utf8) if !matches!(sql, sqlparser::ast::DataType::Custom(..)) => "varchar".into(),
         Ok(A::Decimal128(..) | A::Decimal256(..)) => "numeric".into(),
         Ok(A::Binary) => "bytea".into(),
         Ok(A::Date32) => "date".into(),

@@ -90,7 +90,10 @@ fn custom(name: &str) -> Result<DataType> {
         "uuid" => sql_types::UUID,
         "inet" => network::INET,
         "cidr" => network::CIDR,
-        other => return Err(unknown(other)),
+        other => match other.strip_prefix('_').filter(|element| !element.starts_with('_')).map(custom) {
+            Some(Ok(element)) => DataType::new_list(element, true),
+            _ => return Err(unknown(other)),
+        },
     })
 }
 

@@ -1,6 +1,6 @@
 //! sqlparser's Postgres dialect with Postgres' precedence where the two differ.
 
-use sqlparser::ast::{BinaryOperator, Expr, Ident, TypedString, UnaryOperator};
+use sqlparser::ast::{BinaryOperator, DataType, Expr, Ident, TypedString, UnaryOperator};
 use sqlparser::dialect::{Dialect, PostgreSqlDialect, Precedence};
 use sqlparser::keywords::Keyword;
 use sqlparser::parser::{Parser, ParserError};
@@ -33,13 +33,55 @@ fn is_word(token: &Token, word: &str) -> bool {
     matches!(token, Token::Word(w) if w.quote_style.is_none() && w.value.eq_ignore_ascii_case(word))
 }
 
+/// Whether a word before a string names a type that sqlparser does not know.
+fn is_custom_type(token: &Token) -> bool {
+    #[rustfmt::skip]
+    const RESERVED: [&str; 22] = [
+        "all", "and", "any", "as", "asymmetric", "both", "case", "default", "distinct", "else", "false", "from", "leading", "not", "null",
+        "select", "some", "symmetric", "trailing", "true", "variadic", "when",
+    ];
+    !RESERVED.iter().any(|word| is_word(token, word))
+        && matches!(token, Token::Word(_))
+        && matches!(Parser::new(&STOCK).with_tokens(vec![token.clone()]).parse_data_type(), Ok(DataType::Custom(..)))
+}
+
+/// Whether a bracket that was just opened holds VALUES, or a query whose first part has brackets of its own.
+fn starts_query(parser: &Parser<'_>) -> bool {
+    let at = |ahead: usize| &parser.token_at(parser.index() + ahead).token;
+    if parser.index() == 0 || parser.token_at(parser.index() - 1).token != Token::LParen {
+        return false;
+    }
+    let opened = (0..).take_while(|ahead| *at(*ahead) == Token::LParen).count();
+    if opened == 0 {
+        return is_word(at(0), "values") && *at(1) == Token::LParen;
+    }
+    if !["select", "values", "with"].iter().any(|word| is_word(at(opened), word)) {
+        return false;
+    }
+    let (mut depth, mut next) = (opened, opened);
+    while depth > 0 && *at(next) != Token::EOF {
+        depth = depth + usize::from(*at(next) == Token::LParen) - usize::from(*at(next) == Token::RParen);
+        next += 1;
+    }
+    ["union", "intersect", "except", "limit", "offset", "fetch"].iter().any(|word| is_word(at(next), word))
+}
+
+/// ESCAPE before more than the one constant that sqlparser takes. It is parsed as an operator on the pattern.
+fn is_computed_escape(parser: &Parser<'_>) -> bool {
+    let [first, second, third] = parser.peek_tokens_ref().map(|token| &token.token);
+    is_word(first, "escape")
+        && matches!((second, third), (Token::LParen, _) | (Token::Word(_), Token::LParen) | (_, Token::DoubleColon | Token::StringConcat))
+        && !is_word(second, "from")
+}
+
 /// Expressions of PostgreSQL that start with a word which sqlparser would take for a column or call.
 fn keyword_prefix(parser: &mut Parser<'_>) -> Result<Option<Expr>, ParserError> {
     let [first, second, _, _, fifth] = parser.peek_tokens_ref().map(|token| &token.token);
     let is_string = |token: &Token| matches!(token, Token::SingleQuotedString(_));
-    let is_name = matches!(first, Token::Word(word) if word.keyword == Keyword::NoKeyword);
-    let is_type = is_string(second) && (is_name || ["name", "oid"].iter().any(|name| is_word(first, name)));
-    if is_type || (is_word(first, "interval") && *second == Token::LParen && is_string(fifth)) {
+    if starts_query(parser) {
+        return parser.parse_query().map(|query| Some(Expr::Subquery(query)));
+    }
+    if (is_string(second) && is_custom_type(first)) || (is_word(first, "interval") && *second == Token::LParen && is_string(fifth)) {
         let (data_type, value) = (parser.parse_data_type()?, parser.parse_value()?);
         return Ok(Some(Expr::TypedString(TypedString { data_type, value, uses_odbc_syntax: false })));
     }
@@ -83,6 +125,11 @@ impl Dialect for Postgres {
         true
     }
 
+    /// Lets `WITH q AS (..) FROM name` through: see [`super::traversal`].
+    fn supports_from_first_insert(&self) -> bool {
+        true
+    }
+
     fn supports_table_versioning(&self) -> bool {
         self.has_versions
     }
@@ -108,6 +155,14 @@ impl Dialect for Postgres {
         if is_word(&parser.peek_token_ref().token, "isnull") {
             parser.next_token();
             return Some(Ok(Expr::IsNull(Box::new(left.clone()))));
+        }
+        if parser.parse_keyword(Keyword::COLLATE) {
+            return Some(parser.parse_object_name(false).map(|collation| Expr::Collate { expr: Box::new(left.clone()), collation }));
+        }
+        if is_computed_escape(parser) {
+            parser.advance_token();
+            let (left, op) = (Box::new(left.clone()), BinaryOperator::Custom("ESCAPE".into()));
+            return Some(parser.parse_subexpr(precedence).map(|right| Expr::BinaryOp { left, op, right: Box::new(right) }));
         }
         // The parser takes ANY and ALL behind comparisons only.
         if let [op @ (Token::CustomBinaryOperator(_) | Token::ShiftLeft | Token::ShiftRight | Token::Overlap), word, Token::LParen] =
@@ -141,6 +196,7 @@ impl Dialect for Postgres {
             }
             Token::Word(w) if w.keyword == Keyword::OPERATOR => Some(Ok(STOCK.prec_value(Precedence::PgOther))),
             token if is_word(token, "isnull") => Some(Ok(STOCK.prec_value(Precedence::Is))),
+            _ if is_computed_escape(parser) => Some(Ok(STOCK.prec_value(Precedence::Like) + 1)),
             _ => STOCK.get_next_precedence(parser),
         }
     }

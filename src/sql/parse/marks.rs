@@ -1,9 +1,10 @@
 //! PostgreSQL syntax that sqlparser lacks, rewritten in the tokens. What has no equivalent is carried by a name that starts with a control character.
 
-use super::{Positions, nested_types, word};
+use super::{Positions, nested_types, traversal, word};
 use eddyline_types::{Error, Result};
 use sqlparser::ast::{AccessExpr, AssignmentTarget, BinaryOperator, Expr, MergeAction};
 use sqlparser::tokenizer::{Token, TokenWithSpan};
+use std::mem::take;
 
 /// The first item of `GROUP BY DISTINCT`.
 pub(crate) const DISTINCT: &str = "\u{3}distinct";
@@ -13,6 +14,8 @@ pub(crate) const ROWS_FROM: &str = "\u{3}rows from";
 pub(crate) const EXCLUDE: &str = "\u{3}exclude ";
 /// `SET a[1] = x` is `SET a = PART[1] = x`.
 pub(super) const PART: &str = "\u{3}part";
+/// `FETCH FIRST (n) ROWS` is `LIMIT (n) FETCH FIRST 'AS_LIMIT' ROWS`.
+pub(crate) const AS_LIMIT: &str = "\u{3}limit";
 /// The column that DO NOTHING sets in MERGE.
 const NOTHING: &str = "\u{3}nothing";
 
@@ -57,6 +60,17 @@ fn spelling(token: &TokenWithSpan) -> String {
     }
 }
 
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Awaited {
+    #[default]
+    Nothing,
+    FetchCount,
+    InsertColumns,
+    ConflictTarget,
+    MergeSource,
+    RecordColumns,
+}
+
 /// What is known inside one pair of brackets.
 #[derive(Default)]
 struct Bracket {
@@ -67,6 +81,8 @@ struct Bracket {
     in_similar: bool,
     /// The last clause of MERGE is WHEN NOT MATCHED.
     unmatched: bool,
+    /// What the last keywords started, while the rule for its next part is pending.
+    awaited: Awaited,
     /// Where the right sides start of the joins that still lack their condition.
     open_joins: Vec<usize>,
     /// The same for the last join of any kind.
@@ -82,6 +98,11 @@ impl Bracket {
                 let kind = behind.iter().rev().find(|word| !matches!(**word, "left" | "right" | "full" | "inner" | "outer"));
                 self.open_joins.extend((!matches!(kind, Some(&"cross" | &"natural"))).then_some(self.last_join));
             }
+            ["merge", "into", ..] => self.awaited = Awaited::MergeSource,
+            ["using", ..] if self.awaited == Awaited::MergeSource => {
+                self.awaited = Awaited::Nothing;
+                self.open_joins.push(out.len() + 1);
+            }
             ["select" | ";", ..] | ["on", "conflict", "(" | "do" | "on", ..] => self.open_joins.clear(),
             ["on" | "using", ..] => {
                 if let Some(start) = self.open_joins.pop().filter(|start| *start < self.last_join) {
@@ -94,6 +115,22 @@ impl Bracket {
     }
 }
 
+const ENDS_GROUP_BY: [&str; 14] =
+    [";", ")", "having", "window", "qualify", "order", "limit", "offset", "fetch", "union", "intersect", "except", "with", "emit"];
+
+/// A string constant continues in one on a later line.
+pub(super) fn with_strings_joined(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
+    tokens.dedup_by(|next, last| match (&mut last.token, &next.token) {
+        (Token::SingleQuotedString(text), Token::SingleQuotedString(more)) if next.span.start.line > last.span.end.line => {
+            text.push_str(more);
+            last.span.end = next.span.end;
+            true
+        }
+        _ => false,
+    });
+    tokens
+}
+
 /// How many tokens to replace, and by what.
 fn rule(before: &str, ahead: &[&str], next_is_name: bool, bracket: &mut Bracket) -> Option<(usize, Vec<Token>)> {
     let key = Token::make_keyword;
@@ -101,9 +138,27 @@ fn rule(before: &str, ahead: &[&str], next_is_name: bool, bracket: &mut Bracket)
         (";" | "(" | "union" | "all" | "except" | "intersect" | ")" | "as", ["table", rest @ ..]) if next_is_name && rest[0] != "from" => {
             (1, vec![key("SELECT"), Token::Mul, key("FROM")])
         }
-        ("from" | "join" | "update", ["only", ..]) if next_is_name => (1, Vec::new()),
+        ("from" | "join" | "update" | "into" | "using", ["only", ..]) if next_is_name => (1, Vec::new()),
         ("from" | "join" | "lateral", ["rows", "from", "(", ..]) => (2, vec![mark(ROWS_FROM)]),
         ("group", ["by", "distinct", ..]) => (2, vec![key("BY"), mark(DISTINCT), Token::Comma]),
+        ("group", ["by", "all", next, ..]) if !ENDS_GROUP_BY.contains(next) => (2, vec![key("BY")]),
+        (_, ["fetch", "first" | "next", "(", ..]) => {
+            bracket.awaited = Awaited::FetchCount;
+            (2, vec![key("LIMIT")])
+        }
+        (")", ["row" | "rows", ..]) if take(&mut bracket.awaited) == Awaited::FetchCount => {
+            (1, vec![key("FETCH"), key("FIRST"), Token::SingleQuotedString(AS_LIMIT.into()), key("ROWS")])
+        }
+        // The predicate selects among partial indexes. The primary key satisfies any.
+        (")", ["where", ..]) if take(&mut bracket.awaited) == Awaited::ConflictTarget => {
+            (ahead.iter().take_while(|word| **word != ";").position(|word| *word == "do")?, Vec::new())
+        }
+        (")", ["as", "(", ..]) if take(&mut bracket.awaited) == Awaited::RecordColumns => (1, vec![key("AS"), mark("record")]),
+        ("insert", ["default", "values", ..]) => (2, vec![key("VALUES"), Token::LParen, key("DEFAULT"), Token::RParen]),
+        (_, ["pg_catalog", "", "substring" | "substr" | "overlay" | "ceil" | "floor", "(", ..]) => (2, Vec::new()),
+        (_, ["array", rest @ ..]) if !matches!(rest, ["[" | "(" | "<", ..]) && !matches!(before, "" | "as" | "," | "(" | "select") => {
+            (1, vec![Token::LBracket, Token::RBracket])
+        }
         (_, ["using", sign @ ("<" | ">"), ..]) => (2, vec![key(if *sign == "<" { "ASC" } else { "DESC" })]),
         // These take the stronger lock.
         ("for", ["no", "key", "update", ..]) => (2, Vec::new()),
@@ -138,6 +193,12 @@ fn exclude(window: &mut Vec<TokenWithSpan>, start: usize, what: &str) {
     }
 }
 
+/// `U&"name"`.
+fn is_unicode_name(first: &TokenWithSpan, rest: &[TokenWithSpan]) -> bool {
+    matches!(rest, [TokenWithSpan { token: Token::Ampersand, .. }, TokenWithSpan { token: Token::Word(name), span }, ..]
+        if name.quote_style.is_some() && span.start.column == first.span.start.column + 2)
+}
+
 pub(super) fn rewritten(tokens: Vec<TokenWithSpan>, positions: &Positions) -> Result<Vec<TokenWithSpan>> {
     let spellings: Vec<String> = tokens.iter().map(spelling).collect();
     let words: Vec<&str> = spellings.iter().map(String::as_str).collect();
@@ -149,6 +210,7 @@ pub(super) fn rewritten(tokens: Vec<TokenWithSpan>, positions: &Positions) -> Re
         let mut replacement =
             rule(before, ahead, matches!(rest.as_slice(), [TokenWithSpan { token: Token::Word(_), .. }, ..]), &mut bracket);
         bracket.nest_joins(&words[..at], ahead, &mut out);
+        let refused = |what: &str| Error::unsupported(format!("{what} is not supported")).with_position(positions.of_location(span.start));
         match (before, ahead) {
             (_, ["struct", "<", ..] | ["map", "(", ..]) => {
                 let opener = bracket.start.checked_sub(2).map(|at| word(&out[at])).unwrap_or_default();
@@ -163,9 +225,28 @@ pub(super) fn rewritten(tokens: Vec<TokenWithSpan>, positions: &Positions) -> Re
                 exclude(&mut out, bracket.start, what);
                 replacement = Some((if ahead[2] == ")" { 2 } else { 3 }, Vec::new()));
             }
-            (")", ["search", "depth" | "breadth", "first", ..] | ["cycle", _, "set", ..]) => {
-                let error = Error::unsupported(format!("{} in a recursive query is not supported", ahead[0].to_uppercase()));
-                return Err(error.with_position(positions.of_location(span.start)));
+            (")", ["search", "depth" | "breadth", "first", ..] | ["cycle", _, "set" | ",", ..]) => {
+                let found = traversal::collapsed(&token, rest.as_slice());
+                replacement = found.map(|(count, name)| (count, vec![Token::make_keyword("FROM"), mark(&name)]));
+            }
+            ("", ["uescape", "", ..]) => return Err(refused("UESCAPE")),
+            (_, ["u", "", "", ..]) if is_unicode_name(&token, rest.as_slice()) => {
+                return Err(refused("an identifier with Unicode escapes"));
+            }
+            ("insert", ["into", ..]) => bracket.awaited = Awaited::InsertColumns,
+            ("on", ["conflict", "(", ..]) => bracket.awaited = Awaited::ConflictTarget,
+            (_, ["json_to_record" | "jsonb_to_record" | "json_to_recordset" | "jsonb_to_recordset", "(", ..]) => {
+                bracket.awaited = Awaited::RecordColumns;
+            }
+            (_, ["values" | "select" | "with" | "do" | ";", ..]) if bracket.awaited != Awaited::MergeSource => {
+                bracket.awaited = Awaited::Nothing;
+                bracket.in_set_list &= ahead[0] != ";";
+            }
+            ("(" | ",", [_, "[", ..])
+                if outer.last().is_some_and(|outer: &Bracket| outer.awaited == Awaited::InsertColumns)
+                    && !out.get(bracket.start).is_some_and(|first| matches!(word(first).as_str(), "select" | "with" | "values")) =>
+            {
+                return Err(refused("a subscript in the column list of INSERT"));
             }
             ("set" | ",", [_, "[", ..]) if bracket.in_set_list => replacement = Some((1, vec![token.token.clone(), Token::Eq, mark(PART)])),
             (_, ["set", ..]) => bracket.in_set_list = true,

@@ -22,6 +22,7 @@ mod rows;
 mod sequences;
 mod show;
 mod text;
+pub(crate) mod traversal;
 mod using;
 mod walk;
 mod weight;
@@ -225,7 +226,7 @@ fn parse_statements(text: &str) -> Result<Vec<Parsed>> {
         .tokenize_with_location()
         .map_err(|e| text::tokenizer_error(e, &positions, text))?;
     let tokens = tokens.into_iter().filter(|t| !matches!(t.token, Token::Whitespace(_) | Token::EOF)).collect();
-    let tokens = marks::rewritten(fields::with_stars_named(using::with_aliases_inside(tokens)), &positions)?;
+    let tokens = marks::rewritten(fields::with_stars_named(using::with_aliases_inside(marks::with_strings_joined(tokens))), &positions)?;
     let mut statements = Vec::new();
     let mut rest = tokens.as_slice();
     while !rest.is_empty() {
@@ -545,7 +546,7 @@ fn parse_reset(c: &mut Cursor<'_>) -> Result<Tree> {
     if c.eat_words(&["all"]) {
         return Ok(Tree::Reset { name: None });
     }
-    let mut name = c.identifier()?;
+    let mut name = if c.eat_words(&["time", "zone"]) { "timezone".to_owned() } else { c.identifier()? };
     while c.eat(&Token::Period) {
         name.push('.');
         name.push_str(&c.identifier()?);

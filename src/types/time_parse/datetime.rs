@@ -126,7 +126,8 @@ impl<'t> DateTimeFields<'t> {
     }
 
     fn offset(&mut self, rest: &str) -> Scan<usize> {
-        let digits = prefix(&rest[1..], |b| b.is_ascii_digit() || b == b':');
+        let start = 1 + prefix(&rest[1..], |b| b == b' ').len();
+        let digits = prefix(&rest[start..], |b| b.is_ascii_digit() || b == b':');
         let seconds = match number(digits) {
             Ok(compact) if digits.len() > 2 => (compact % 100 < 60).then_some(compact / 100 * 3600 + compact % 100 * 60),
             _ if digits.is_empty() => return Err(Rejection::Syntax),
@@ -134,7 +135,7 @@ impl<'t> DateTimeFields<'t> {
         };
         let out_of_range = || Rejection::Other(Error::user(SqlState("22009"), format!("time zone displacement out of range: \"{rest}\"")));
         let seconds = seconds.filter(|seconds| *seconds < 16 * 3600).ok_or_else(out_of_range)? as i32;
-        once(&mut self.zone, Zone::Fixed(if rest.starts_with('-') { -seconds } else { seconds })).map(|()| digits.len() + 1)
+        once(&mut self.zone, Zone::Fixed(if rest.starts_with('-') { -seconds } else { seconds })).map(|()| start + digits.len())
     }
 
     fn word(&mut self, rest: &str) -> Scan<usize> {

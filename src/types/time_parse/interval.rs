@@ -15,7 +15,9 @@ pub(crate) fn parse_interval(data_type: &DataType, text: &str) -> Result<Interva
     if let Some(iso) = body.strip_prefix('P') {
         iso_interval(iso, &mut sum).ok_or_else(wrong)?;
     } else {
-        let mut tokens = tokens(body).into_iter().peekable();
+        // A sign may stand apart from its number.
+        let body = body.split_whitespace().collect::<Vec<_>>().join(" ").replace("- ", "-").replace("+ ", "+");
+        let mut tokens = tokens(&body).into_iter().peekable();
         while let Some(token) = tokens.next() {
             if token.contains(':') {
                 sum.clock(token).ok_or_else(wrong)?;
@@ -31,7 +33,7 @@ pub(crate) fn parse_interval(data_type: &DataType, text: &str) -> Result<Interva
             }
         }
     }
-    sum.finish().ok_or_else(|| Error::user(SqlState::DATETIME_OVERFLOW, format!("interval field value out of range: \"{text}\"")))
+    sum.finish().ok_or_else(|| Error::user(SqlState("22015"), format!("interval field value out of range: \"{text}\"")))
 }
 
 /// Years and months of the SQL standard's `1-2`.
@@ -61,18 +63,23 @@ fn iso_interval(text: &str, sum: &mut IntervalSum) -> Option<()> {
     if date.is_empty() && time.is_empty() {
         return None;
     }
-    // The alternative format: `P0001-02-03T04:05:06`.
-    if !date.chars().chain(time.chars()).any(|c| c.is_ascii_alphabetic()) && (date.contains('-') || time.contains(':')) {
-        for (amount, unit) in date.splitn(3, '-').filter(|_| !date.is_empty()).zip(["year", "mon", "day"]) {
-            sum.add(amount.parse().ok()?, unit)?;
+    // The alternative format: `P0001-02-03T04:05:06` or `P00010203T040506`. Each half may use either format.
+    let is_alternative = |half: &str| !half.is_empty() && half.is_ascii() && !half.contains(|c: char| c.is_ascii_alphabetic());
+    for (half, separator, year, units) in [(date, '-', 4, ["year", "mon", "day"]), (time, ':', 2, ["hour", "minute", "second"])] {
+        let amounts: Vec<&str> = match half.split('.').next()?.len() {
+            _ if !is_alternative(half) => continue,
+            length if length == year + 4 && !half.contains(separator) => vec![&half[..year], &half[year..year + 2], &half[year + 2..]],
+            _ => half.splitn(3, separator).collect(),
+        };
+        for (amount, unit) in amounts.into_iter().zip(units) {
+            sum.add(amount.parse().ok().filter(|amount: &f64| amount.is_finite())?, unit)?;
         }
-        return if time.is_empty() { Some(()) } else { sum.clock(time) };
     }
     for (part, units) in [
         (date, [('Y', "year"), ('M', "mon"), ('W', "week"), ('D', "day")]),
         (time, [('H', "hour"), ('M', "minute"), ('S', "second"), ('?', "")]),
     ] {
-        let mut rest = part;
+        let mut rest = if is_alternative(part) { "" } else { part };
         while !rest.is_empty() {
             let at = rest.find(|c: char| c.is_ascii_alphabetic())?;
             let unit = units.iter().find(|(letter, _)| rest[at..].starts_with(*letter))?.1;
@@ -98,12 +105,13 @@ impl IntervalSum {
             return None;
         }
         let unit = unit.to_ascii_lowercase();
-        let months = match unit.trim_end_matches('s') {
-            "year" | "yr" | "y" => 12.0,
+        let unit = super::unit(&unit);
+        let months = match unit {
+            "year" => 12.0,
             "decade" => 120.0,
-            "century" | "centurie" => 1200.0,
-            "millennium" | "millennia" => 12_000.0,
-            "month" | "mon" => 1.0,
+            "century" => 1200.0,
+            "millennium" => 12_000.0,
+            "month" => 1.0,
             _ => 0.0,
         };
         if months > 0.0 {
@@ -111,9 +119,9 @@ impl IntervalSum {
             self.months += total.trunc() as i128;
             return self.add(total.fract() * 30.0, "day");
         }
-        let days = match unit.trim_end_matches('s') {
-            "day" | "d" => 1.0,
-            "week" | "w" => 7.0,
+        let days = match unit {
+            "day" => 1.0,
+            "week" => 7.0,
             _ => 0.0,
         };
         if days > 0.0 {
@@ -122,12 +130,12 @@ impl IntervalSum {
             self.nanos += (total.fract() * 86_400e6).round() as i128 * 1000;
             return Some(());
         }
-        let micros = match unit.as_str() {
-            "hour" | "hours" | "hr" | "hrs" | "h" => 3_600e6,
-            "minute" | "minutes" | "min" | "mins" | "m" => 60e6,
-            "second" | "seconds" | "sec" | "secs" | "s" => 1e6,
-            "millisecond" | "milliseconds" | "msec" | "msecs" | "ms" => 1e3,
-            "microsecond" | "microseconds" | "usec" | "usecs" | "us" => 1.0,
+        let micros = match unit {
+            "hour" => 3_600e6,
+            "minute" => 60e6,
+            "second" => 1e6,
+            "millisecond" => 1e3,
+            "microsecond" => 1.0,
             _ => return None,
         };
         self.nanos += (amount * micros).round() as i128 * 1000;

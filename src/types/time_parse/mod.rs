@@ -8,6 +8,29 @@ pub(crate) use interval::parse_interval;
 
 use crate::value_text::civil_from_days;
 
+/// The usual name of a unit of time, given any of PostgreSQL's spellings in lower case. Other words are returned as they are.
+pub fn unit(spelling: &str) -> &str {
+    match spelling {
+        "microseconds" | "microsecon" | "us" | "usec" | "usecs" | "usecond" | "useconds" => "microsecond",
+        "milliseconds" | "millisecon" | "ms" | "msec" | "msecs" | "msecond" | "mseconds" => "millisecond",
+        "seconds" | "s" | "sec" | "secs" => "second",
+        "minutes" | "m" | "min" | "mins" => "minute",
+        "hours" | "h" | "hr" | "hrs" => "hour",
+        "days" | "d" | "ds" => "day",
+        "weeks" | "w" | "ws" => "week",
+        "months" | "mon" | "mons" => "month",
+        "qtr" => "quarter",
+        "years" | "y" | "ys" | "yr" | "yrs" => "year",
+        "decades" | "dec" | "decs" => "decade",
+        "centuries" | "centurys" | "c" | "cent" => "century",
+        "millennia" | "millenniums" | "mil" | "mils" => "millennium",
+        "j" | "jd" => "julian",
+        "timezone_h" => "timezone_hour",
+        "timezone_m" => "timezone_minute",
+        other => other,
+    }
+}
+
 /// Days of a date of the proleptic calendar since the Unix epoch (Hinnant's `days_from_civil`); `None`: no such day.
 pub fn days_from_civil(year: i64, month: u32, day: u32) -> Option<i64> {
     if !(1..=12).contains(&month) || !(1..=31).contains(&day) || !(-5_000_000..=5_900_000).contains(&year) {

@@ -1,14 +1,16 @@
 //! The evaluator of JSON paths.
 
-use super::PathItem;
+use super::datetime;
 use super::syntax::{Accessor, JsonPath, PathExpr, PathPredicate};
 use crate::errors::{from_arrow, is_data_error};
+use crate::functions::format_times::TemplateValue;
 use crate::functions::regexes::is_match;
 use crate::operators::numeric;
 use arrow::array::Decimal256Array;
 use arrow::datatypes::i256;
-use eddyline_types::json::{self, Json, Kind, order};
+use eddyline_types::json::{self, Json, Kind, ObjectBuilder, order};
 use eddyline_types::sql_types::NUMERIC;
+use eddyline_types::time_zone::Zone;
 use eddyline_types::value_parse::parse_numeric;
 use eddyline_types::value_text::TextColumn;
 use eddyline_types::{Error, Result, SqlState};
@@ -18,21 +20,69 @@ use std::cell::Cell;
 /// Items that one evaluation may visit: nested filters multiply.
 const MAX_STEPS: usize = 10_000_000;
 
+/// A value of the document, or a computed one.
+#[derive(Clone)]
+pub(super) struct PathItem<'a> {
+    bytes: Cow<'a, [u8]>,
+    /// The result of `.datetime()`, whose JSON is a string.
+    time: Option<TemplateValue>,
+}
+
+impl<'a> PathItem<'a> {
+    fn borrowed(json: Json<'a>) -> Self {
+        PathItem { bytes: Cow::Borrowed(json.0), time: None }
+    }
+
+    fn owned(bytes: Vec<u8>) -> Self {
+        PathItem { bytes: Cow::Owned(bytes), time: None }
+    }
+
+    pub fn json(&self) -> Json<'_> {
+        Json(&self.bytes)
+    }
+
+    fn is(&self, kind: Kind) -> bool {
+        self.json().kind() == kind && self.time.is_none()
+    }
+
+    /// A value inside this one.
+    fn part(&self, find: impl for<'j> Fn(Json<'j>) -> Option<Json<'j>>) -> Option<Self> {
+        match &self.bytes {
+            Cow::Borrowed(bytes) => find(Json(bytes)).map(PathItem::borrowed),
+            Cow::Owned(bytes) => find(Json(bytes)).map(|part| PathItem::owned(part.0.to_vec())),
+        }
+    }
+
+    fn children(&self) -> impl Iterator<Item = Self> {
+        let is_array = self.is(Kind::Array);
+        let count = if is_array || self.is(Kind::Object) { self.json().len() } else { 0 };
+        (0..count).filter_map(move |at| self.part(|json| if is_array { json.element(at as i64) } else { Some(json.value(at)) }))
+    }
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct PathInput<'a> {
+    pub document: Json<'a>,
+    pub variables: Option<Json<'a>>,
+    /// Set in the `_tz` functions.
+    pub zone: Option<Zone>,
+}
+
 #[derive(Clone, Copy)]
 struct Evaluation<'a, 's> {
     lax: bool,
-    document: Json<'a>,
-    variables: Option<Json<'a>>,
+    input: PathInput<'a>,
     /// `@`.
     current: Option<&'s PathItem<'a>>,
     last: Option<i64>,
     steps: &'s Cell<usize>,
 }
 
-pub(super) fn run<'a>(path: &JsonPath, document: Json<'a>, variables: Option<Json<'a>>) -> Result<Vec<PathItem<'a>>> {
+/// Appends the selected items in document order. After an error, `out` has those before it.
+pub(super) fn run<'a>(path: &JsonPath, input: PathInput<'a>, out: &mut Vec<PathItem<'a>>) -> Result<()> {
     let steps = &Cell::new(0);
-    let items = Evaluation { lax: path.lax, document, variables, current: None, last: None, steps }.items(&path.root);
-    if steps.get() > MAX_STEPS { Err(too_expensive()) } else { items }
+    let outcome = Evaluation { lax: path.lax, input, current: None, last: None, steps }.select(&path.root, out);
+    if steps.get() > MAX_STEPS { Err(too_expensive()) } else { outcome }
 }
 
 /// A data error, so that a view reports the row and goes on.
@@ -53,54 +103,42 @@ fn error(state: &'static str, message: impl Into<String>) -> Error {
 }
 
 fn computed<'a>(text: &str) -> Result<PathItem<'a>> {
-    json::parse(text).map(Cow::Owned)
+    json::parse(text).map(PathItem::owned)
 }
 
 fn number<'a>(value: i256) -> Result<PathItem<'a>> {
     computed(&TextColumn::new(&Decimal256Array::from(vec![value]).with_data_type(NUMERIC)).text(0))
 }
 
-/// The item if it is an array or object of this kind. Computed items are scalars.
-fn container<'a>(item: &PathItem<'a>, kind: Kind) -> Option<Json<'a>> {
-    match item {
-        Cow::Borrowed(bytes) if Json(bytes).kind() == kind => Some(Json(bytes)),
-        _ => None,
-    }
-}
-
-fn children<'a>(item: &PathItem<'a>) -> impl Iterator<Item = PathItem<'a>> + use<'a> {
-    let json = container(item, Json(item).kind()).unwrap_or(json::NULL);
-    json.elements().chain(json.fields().map(|(_, value)| value)).map(|child| Cow::Borrowed(child.0))
-}
-
 fn descendants<'a>(item: PathItem<'a>, level: usize, levels: &std::ops::RangeInclusive<usize>, out: &mut Vec<PathItem<'a>>) {
-    let is_leaf = level > 0 && !matches!(Json(&item).kind(), Kind::Array | Kind::Object);
-    let below = children(&item);
+    let is_leaf = level > 0 && !item.is(Kind::Array) && !item.is(Kind::Object);
     if levels.contains(&level) || (is_leaf && *levels.start() == usize::MAX) {
-        out.push(item);
+        out.push(item.clone());
     }
-    below.filter(|_| level < *levels.end()).for_each(|child| descendants(child, level + 1, levels, out));
+    item.children().filter(|_| level < *levels.end()).for_each(|child| descendants(child, level + 1, levels, out));
 }
 
-fn compare(left: Json<'_>, operator: &str, right: Json<'_>) -> Option<bool> {
-    let ordering = match (left.kind(), right.kind()) {
-        kinds if operator == "starts with" => {
-            return (kinds == (Kind::String, Kind::String)).then(|| left.text().starts_with(right.text()));
-        }
-        (Kind::String, Kind::String) => left.text().cmp(right.text()),
-        (Kind::Number, Kind::Number) => order::numbers(left.text(), right.text()),
-        (Kind::True | Kind::False, Kind::True | Kind::False) | (Kind::Null, Kind::Null) => left.kind().cmp(&right.kind()),
-        (Kind::Null, _) | (_, Kind::Null) => return Some(matches!(operator, "!=" | "<>")),
-        _ => return None,
+fn compare(left: &PathItem<'_>, operator: &str, right: &PathItem<'_>, zone: Option<Zone>) -> Result<Option<bool>> {
+    let (a, b) = (left.json(), right.json());
+    if operator == "starts with" {
+        return Ok((left.is(Kind::String) && right.is(Kind::String)).then(|| a.text().starts_with(b.text())));
+    }
+    let ordering = match (left.time.as_ref().zip(right.time.as_ref()), a.kind(), b.kind()) {
+        (Some((left, right)), ..) => datetime::compare(left, right, zone)?,
+        _ if left.is(Kind::String) && right.is(Kind::String) => Some(a.text().cmp(b.text())),
+        (_, Kind::Number, Kind::Number) => Some(order::numbers(a.text(), b.text())),
+        (_, Kind::True | Kind::False, Kind::True | Kind::False) | (_, Kind::Null, Kind::Null) => Some(a.kind().cmp(&b.kind())),
+        (_, Kind::Null, _) | (_, _, Kind::Null) => return Ok(Some(matches!(operator, "!=" | "<>"))),
+        _ => None,
     };
-    Some(match operator {
+    Ok(ordering.map(|ordering| match operator {
         "==" => ordering.is_eq(),
         "<" => ordering.is_lt(),
         "<=" => ordering.is_le(),
         ">" => ordering.is_gt(),
         ">=" => ordering.is_ge(),
         _ => ordering.is_ne(),
-    })
+    }))
 }
 
 fn numeric_method<'a>(method: &str, item: Json<'_>) -> Result<PathItem<'a>> {
@@ -130,41 +168,48 @@ impl<'a> Evaluation<'a, '_> {
     fn unwrapped(self, items: Vec<PathItem<'a>>) -> Vec<PathItem<'a>> {
         let mut out = Vec::with_capacity(items.len());
         for item in items {
-            if self.lax && Json(&item).kind() == Kind::Array { out.extend(children(&item)) } else { out.push(item) }
+            if self.lax && item.is(Kind::Array) { out.extend(item.children()) } else { out.push(item) }
         }
         out
     }
 
     fn operands(self, expr: &PathExpr) -> Result<Vec<PathItem<'a>>> {
-        self.items(expr).map(|items| self.unwrapped(items))
+        let mut items = Vec::new();
+        self.select(expr, &mut items).map(|()| self.unwrapped(items))
     }
 
     fn single_number(self, expr: &PathExpr, state: &'static str) -> Result<i256> {
         match self.operands(expr)?.as_slice() {
-            [one] if Json(one).kind() == Kind::Number => parse_numeric(Json(one).text()),
+            [one] if one.is(Kind::Number) => parse_numeric(one.json().text()),
             _ => Err(error(state, "jsonpath operand is not a single numeric value")),
         }
     }
 
-    fn items(self, expr: &PathExpr) -> Result<Vec<PathItem<'a>>> {
-        Ok(vec![match expr {
-            PathExpr::Document => Cow::Borrowed(self.document.0),
+    fn select(self, expr: &PathExpr, out: &mut Vec<PathItem<'a>>) -> Result<()> {
+        let item = match expr {
+            PathExpr::Document => PathItem::borrowed(self.input.document),
             PathExpr::Current => self.current.cloned().ok_or_else(|| error("42601", "@ is not allowed in root expressions"))?,
             PathExpr::Last => computed(&self.last.ok_or_else(|| error("42601", "LAST is allowed only in array subscripts"))?.to_string())?,
-            PathExpr::Literal(value) => Cow::Owned(value.clone()),
+            PathExpr::Literal(value) => PathItem::owned(value.clone()),
             PathExpr::Variable(name) => {
-                let value = self.variables.and_then(|variables| variables.get(name));
-                Cow::Borrowed(value.ok_or_else(|| error("42704", format!("could not find jsonpath variable \"{name}\"")))?.0)
+                let value = self.input.variables.and_then(|variables| variables.get(name));
+                PathItem::borrowed(value.ok_or_else(|| error("42704", format!("could not find jsonpath variable \"{name}\"")))?)
             }
             PathExpr::Predicate(predicate) => computed(&self.test(predicate)?.map_or("null".into(), |truth| truth.to_string()))?,
-            PathExpr::Access(root, accessors) => return self.follow(self.items(root)?, accessors),
+            PathExpr::Access(root, accessors) => {
+                let mut items = Vec::new();
+                let outcome = self.select(root, &mut items);
+                return self.follow(items, accessors, self.lax, out).and(outcome);
+            }
             PathExpr::Sign(sign, inner) => {
-                let signed = |item: PathItem<'a>| match (Json(&item).kind(), *sign) {
-                    (Kind::Number, "-") => number(-parse_numeric(Json(&item).text())?),
-                    (Kind::Number, _) => Ok(item),
-                    _ => Err(error("2203B", format!("operand of unary jsonpath operator {sign} is not a numeric value"))),
-                };
-                return self.operands(inner)?.into_iter().map(signed).collect();
+                for item in self.operands(inner)? {
+                    out.push(match (item.json().kind(), *sign) {
+                        (Kind::Number, "-") => number(-parse_numeric(item.json().text())?)?,
+                        (Kind::Number, _) => item,
+                        _ => return Err(error("2203B", format!("operand of unary jsonpath operator {sign} is not a numeric value"))),
+                    });
+                }
+                return Ok(());
             }
             PathExpr::Arithmetic(left, operator, right) => {
                 let (left, right) = (self.single_number(left, "22038")?, self.single_number(right, "22038")?);
@@ -177,54 +222,55 @@ impl<'a> Evaluation<'a, '_> {
                 };
                 number(value.map_err(from_arrow)?)?
             }
-        }])
+        };
+        out.push(item);
+        Ok(())
     }
 
-    fn follow(self, mut items: Vec<PathItem<'a>>, accessors: &[Accessor]) -> Result<Vec<PathItem<'a>>> {
-        let mut tolerant = self.lax;
-        for accessor in accessors {
-            use Accessor::{AllElements, Descendants, Elements, Method};
-            tolerant |= matches!(accessor, Descendants(_));
-            let takes_arrays = matches!(accessor, Descendants(_) | AllElements | Elements(_) | Method("type" | "size"));
-            let mut out = Vec::new();
-            for item in if takes_arrays { items } else { self.unwrapped(items) } {
-                let before = out.len();
-                if let (Some((state, problem)), false) = (self.access(item, accessor, &mut out)?, tolerant) {
-                    return Err(error(state, format!("jsonpath {problem}")));
-                }
-                self.count(1 + out.len() - before)?;
+    /// Structural errors are ignored if `tolerant`.
+    fn follow(self, items: Vec<PathItem<'a>>, accessors: &[Accessor], tolerant: bool, out: &mut Vec<PathItem<'a>>) -> Result<()> {
+        use Accessor::{AllElements, Descendants, Elements, Method};
+        let Some((accessor, rest)) = accessors.split_first() else {
+            out.extend(items);
+            return Ok(());
+        };
+        let tolerant = tolerant || matches!(accessor, Descendants(_));
+        let takes_arrays = matches!(accessor, Descendants(_) | AllElements | Elements(_) | Method("type" | "size"));
+        for item in if takes_arrays { items } else { self.unwrapped(items) } {
+            let mut found = Vec::new();
+            if let (Some((state, problem)), false) = (self.access(item, accessor, &mut found)?, tolerant) {
+                return Err(error(state, format!("jsonpath {problem}")));
             }
-            items = out;
+            self.count(1 + found.len())?;
+            self.follow(found, rest, tolerant, out)?;
         }
-        Ok(items)
+        Ok(())
     }
 
     /// Applies one accessor. Returns the structural error, if any, which lax mode ignores.
     fn access(self, item: PathItem<'a>, accessor: &Accessor, out: &mut Vec<PathItem<'a>>) -> Result<Option<(&'static str, &'static str)>> {
-        let (array, object) = (container(&item, Kind::Array), container(&item, Kind::Object));
-        let size = array.map_or(1, Json::len) as i64;
+        let is_array = item.is(Kind::Array);
+        let size = if is_array { item.json().len() as i64 } else { 1 };
         match accessor {
-            Accessor::Member(key) => match object.and_then(|object| object.get(key)) {
-                Some(value) => out.push(Cow::Borrowed(value.0)),
+            Accessor::Member(key) => match item.part(|object| object.get(key)) {
+                Some(value) => out.push(value),
                 None => return Ok(Some(("2203A", "member accessor requires an object that contains the key"))),
             },
-            Accessor::AllMembers if object.is_none() => return Ok(Some(("2203C", "wildcard member accessor requires an object"))),
-            Accessor::AllElements | Accessor::Elements(_) | Accessor::Method("size") if array.is_none() && !self.lax => {
+            Accessor::AllMembers if !item.is(Kind::Object) => return Ok(Some(("2203C", "wildcard member accessor requires an object"))),
+            Accessor::AllElements | Accessor::Elements(_) | Accessor::Method("size") if !is_array && !self.lax => {
                 return Ok(Some(("22039", "array accessor requires an array")));
             }
-            Accessor::AllElements if array.is_none() => out.push(item),
-            Accessor::AllMembers | Accessor::AllElements => out.extend(children(&item)),
+            Accessor::AllElements if !is_array => out.push(item),
+            Accessor::AllMembers | Accessor::AllElements => out.extend(item.children()),
             Accessor::Descendants(levels) => descendants(item, 0, levels, out),
             Accessor::Elements(ranges) => {
-                let (inside, one) = (Evaluation { last: Some(size - 1), ..self }, parse_numeric("1")?);
-                let index = |expr: &PathExpr| numeric::to_integer(inside.single_number(expr, "22033")? / one * one);
                 let mut is_outside = false;
                 for (first, last) in ranges {
-                    let first = index(first)?;
-                    let last = last.as_ref().map_or(Ok(first), index)?;
+                    let first = self.index(first, size)?;
+                    let last = last.as_ref().map_or(Ok(first), |last| self.index(last, size))?;
                     is_outside |= first < 0 || first > last || last >= size;
-                    let element = |at: i64| array.and_then(|array| array.element(at)).map_or(item.clone(), |found| Cow::Borrowed(found.0));
-                    out.extend((first.max(0)..=last.min(size - 1)).map(element));
+                    let element = |at: i64| if is_array { item.part(|array| array.element(at)) } else { Some(item.clone()) };
+                    out.extend((first.max(0)..=last.min(size - 1)).filter_map(element));
                 }
                 return Ok(is_outside.then_some(("22033", "array subscript is out of bounds")));
             }
@@ -232,11 +278,42 @@ impl<'a> Evaluation<'a, '_> {
                 let passes = Evaluation { current: Some(&item), ..self }.test(predicate)? == Some(true);
                 out.extend(passes.then_some(item));
             }
-            Accessor::Method("type") => out.push(computed(&format!("\"{}\"", Json(&item).kind().name()))?),
+            Accessor::DateTime(template) if item.is(Kind::String) => {
+                let time = datetime::parse(item.json().text(), template.as_deref())?;
+                out.push(PathItem { time: Some(time), ..computed(&format!("\"{}\"", datetime::text(&time)))? });
+            }
+            Accessor::DateTime(_) => return Err(error("22031", "jsonpath item method .datetime() can only be applied to a string")),
+            Accessor::Method("type") => {
+                out.push(computed(&format!("\"{}\"", item.time.as_ref().map_or(item.json().kind().name(), datetime::type_name)))?)
+            }
             Accessor::Method("size") => out.push(computed(&size.to_string())?),
-            Accessor::Method(method) => out.push(numeric_method(method, Json(&item))?),
+            Accessor::Method("keyvalue") => self.pairs(&item, out)?,
+            Accessor::Method(method) => out.push(numeric_method(method, item.json())?),
         }
         Ok(None)
+    }
+
+    fn index(self, subscript: &PathExpr, size: i64) -> Result<i64> {
+        let (value, one) = (Evaluation { last: Some(size - 1), ..self }.single_number(subscript, "22033")?, parse_numeric("1")?);
+        let index = (value / one).to_i128().and_then(|index| i32::try_from(index).ok());
+        index.map(i64::from).ok_or_else(|| error("22033", "jsonpath array subscript is out of integer range"))
+    }
+
+    /// `.keyvalue()`. An object's `id` is its offset in the document.
+    fn pairs(self, item: &PathItem<'a>, out: &mut Vec<PathItem<'a>>) -> Result<()> {
+        if !item.is(Kind::Object) {
+            return Err(error("2203C", "jsonpath item method .keyvalue() can only be applied to an object"));
+        }
+        let (document, start) = (self.input.document.0.as_ptr_range(), item.bytes.as_ptr());
+        let id = json::parse(&if document.contains(&start) { start.addr() - document.start.addr() } else { 0 }.to_string())?;
+        for (key, value) in item.json().fields() {
+            let mut pair = ObjectBuilder::default();
+            json::build::string(key, pair.value("key"));
+            pair.push("value", value);
+            pair.push("id", Json(&id));
+            out.push(PathItem::owned(pair.finish()?));
+        }
+        Ok(())
     }
 
     /// Whether any outcome is true. In strict mode an unknown one takes precedence.
@@ -253,20 +330,25 @@ impl<'a> Evaluation<'a, '_> {
             },
             PathPredicate::Not(inner) => self.test(inner)?.map(|truth| !truth),
             PathPredicate::IsUnknown(inner) => Some(self.test(inner)?.is_none()),
-            PathPredicate::Exists(path) => suppressed(self.items(path))?.map(|items| !items.is_empty()),
+            PathPredicate::Exists(path) => {
+                let mut items = Vec::new();
+                let is_complete = suppressed(self.select(path, &mut items))?.is_some();
+                (is_complete || (self.lax && !items.is_empty())).then_some(!items.is_empty())
+            }
             PathPredicate::Compare(left, operator, right) => {
                 let (Some(left), Some(right)) = (suppressed(self.operands(left))?, suppressed(self.operands(right))?) else {
                     return Ok(None);
                 };
                 self.count(left.len().saturating_mul(right.len()))?;
-                self.any(left.iter().flat_map(|l| right.iter().map(|r| compare(Json(l), operator, Json(r)))))
+                let outcomes = left.iter().flat_map(|l| right.iter().map(|r| compare(l, operator, r, self.input.zone)));
+                self.any(outcomes.collect::<Result<Vec<_>>>()?.into_iter())
             }
             PathPredicate::LikeRegex(path, pattern, flags) => {
                 // XQuery's flags: only with `s` does a dot match a newline.
                 let flags = flags.replace('s', "").replace('m', "w") + if flags.contains('s') { "" } else { "p" };
                 let Some(items) = suppressed(self.operands(path))? else { return Ok(None) };
                 let test = |json: Json<'_>| (json.kind() == Kind::String).then(|| is_match(json.text(), pattern, &flags)).transpose();
-                self.any(items.iter().map(|item| test(Json(item))).collect::<Result<Vec<_>>>()?.into_iter())
+                self.any(items.iter().map(|item| test(item.json())).collect::<Result<Vec<_>>>()?.into_iter())
             }
         })
     }

@@ -9,7 +9,7 @@ const MAX_TERMS: usize = 500;
 /// Binary operators, weakest first.
 const OPERATORS: [&[&str]; 5] = [&["||"], &["&&"], &["==", "!=", "<>", "<=", ">=", "<", ">"], &["+", "-"], &["*", "/", "%"]];
 const COMPARISONS: usize = 2;
-const METHODS: [&str; 6] = ["type", "size", "double", "ceiling", "floor", "abs"];
+const METHODS: [&str; 7] = ["type", "size", "double", "ceiling", "floor", "abs", "keyvalue"];
 
 pub(super) struct JsonPath {
     pub lax: bool,
@@ -48,6 +48,8 @@ pub(super) enum Accessor {
     Elements(Vec<(PathExpr, Option<PathExpr>)>),
     Filter(Box<PathPredicate>),
     Method(&'static str),
+    /// `.datetime()`, with its template.
+    DateTime(Option<String>),
 }
 
 pub(super) fn parse(text: &str) -> Result<JsonPath> {
@@ -201,9 +203,13 @@ impl<'t> PathParser<'t> {
             ".**" => Accessor::Descendants(0..=usize::MAX),
             ".*" => Accessor::AllMembers,
             "." => match self.name()? {
+                name if name == "datetime" && self.eat("(") => {
+                    let template = if self.rest.trim_start().starts_with('"') { Some(self.name()?) } else { None };
+                    self.expect(")").map(|()| Accessor::DateTime(template))?
+                }
                 name if self.eat("(") => {
                     let method = METHODS.into_iter().find(|method| *method == name);
-                    let method = method.ok_or_else(|| Error::unsupported(format!("jsonpath item method .{name}() is not supported")))?;
+                    let method = method.ok_or_else(|| self.error())?;
                     self.expect(")").map(|()| Accessor::Method(method))?
                 }
                 name => Accessor::Member(name),

@@ -23,7 +23,7 @@ pub(crate) fn row_checks(
         let any = |condition: String| format!("SELECT 1 FROM ({values}) v WHERE {condition} LIMIT 1");
         if before.is_none() && (column.default.is_some() || column.generated.is_some()) {
             checks.push((values.clone(), None));
-            if let Some(length) = column.length {
+            if let Some(length) = column.text_length() {
                 let error = Error::user(SqlState("22001"), format!("value too long for type {}({})", length.type_name(), length.chars));
                 checks.push((any(format!("length(rtrim({name})) > {}", length.chars)), Some(error)));
             }

@@ -4,6 +4,7 @@ use crate::bind::Binder;
 use crate::bind::names::{Qualified, quoted};
 use crate::parse::{CreateTree, fold, walk_mut};
 use crate::statement::Bound;
+use eddyline_protocol::ColumnDef;
 use eddyline_protocol::Relation;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{Ident, ObjectName, ObjectNamePart, Query, TruncateTableTarget, VisitorMut};
@@ -19,8 +20,11 @@ pub(crate) fn create_as(binder: &Binder<'_>, tree: &CreateTree) -> Result<Bound>
         return Ok(Bound::InSteps { statements, undo: None, tag: "CREATE TABLE AS" });
     }
     let types = binder.plan_query(query)?.types;
-    let columns: Vec<String> =
-        types.iter().map(|c| format!("{} {}", quoted(&c.name), binder.type_text(&c.data_type, c.declared.as_deref()))).collect();
+    let column = |c: &ColumnDef| match c.text_length().filter(|length| length.blanks_ignored) {
+        Some(length) => format!("{} char({})", quoted(&c.name), length.chars),
+        None => format!("{} {}", quoted(&c.name), binder.type_text(&c.data_type, c.declared.as_deref())),
+    };
+    let columns: Vec<String> = types.iter().map(column).collect();
     let target = &tree.name;
     let text = before_it_is_there(binder, &name.name, query).unwrap_or_else(|| text.clone());
     let statements = vec![format!("CREATE TABLE {target} ({})", columns.join(", ")), format!("INSERT INTO {target} {text}")];

@@ -115,6 +115,11 @@ pub(super) fn composite_of(relation: &Relation, name: &ObjectName) -> Option<usi
     (name.0.len() > 1 && matches!(relation.columns[position].data_type, arrow::datatypes::DataType::Struct(_))).then_some(position)
 }
 
+pub(super) fn is_generated(relation: &Relation, name: &ObjectName) -> bool {
+    let name = name.0.last().and_then(|part| part.as_ident()).map(crate::bind::names::folded).unwrap_or_default();
+    relation.columns.iter().any(|column| column.name == name && !column.hidden && column.generated.is_some())
+}
+
 /// A column that a statement may set.
 pub(crate) fn settable(binder: &Binder<'_>, relation: &Relation, name: &ObjectName) -> Result<usize> {
     let at = |e: Error| e.with_position(binder.parsed.positions.of_location(name.span().start));

@@ -1,7 +1,7 @@
 //! INSERT.
 
 use super::Modification;
-use super::columns::{add_generated, check_width, insert_targets, is_default, not_given};
+use super::columns::{add_generated, check_width, insert_targets, is_default, is_generated, not_given};
 use crate::bind::ddl::sequences::check_generated_always;
 use crate::bind::expr::Typed;
 use crate::bind::names::folded;
@@ -44,6 +44,20 @@ fn plain_values(query: &Query) -> Option<&ast::Values> {
     if let (SetExpr::Values(values), true) = (query.body.as_ref(), is_plain && query.locks.is_empty()) { Some(values) } else { None }
 }
 
+/// Takes out a generated column for which all rows say DEFAULT. Without a column list it has a place only if the rows are too wide otherwise.
+fn without_generated(relation: &Relation, names: &[ObjectName], values: &ast::Values) -> Option<(Vec<ObjectName>, ast::Values)> {
+    let (mut names, width) = (names.to_vec(), values.rows.first()?.len());
+    let visible = || relation.columns.iter().filter(|column| !column.hidden);
+    if names.is_empty() && width > visible().filter(|column| column.generated.is_none()).count() {
+        names = visible().take(width).map(|column| vec![ast::Ident::with_quote('"', &column.name)].into()).collect();
+    }
+    let is_omitted = |at: &usize| is_generated(relation, &names[*at]) && values.rows.iter().all(|row| row.get(*at).is_some_and(is_default));
+    let (at, mut values) = ((0..names.len()).find(is_omitted)?, values.clone());
+    names.remove(at);
+    values.rows.iter_mut().for_each(|row| drop(row.remove(at)));
+    Some((names, values))
+}
+
 impl QueryBinder<'_> {
     /// Also returns the name by which RETURNING knows the table.
     pub(super) fn insert(&mut self, insert: &Insert) -> Result<(Modification, String)> {
@@ -77,8 +91,16 @@ impl QueryBinder<'_> {
         names: &[ObjectName],
         values: &ast::Values,
     ) -> Result<Vec<(usize, Vec<Typed>)>> {
+        if let Some((names, values)) = without_generated(relation, names, values) {
+            return self.inserted_cells(relation, &names, &values);
+        }
         let (listed, targets) = insert_targets(self.binder, relation, names)?;
-        check_width(values.rows.first().map_or(0, |row| row.len()), targets.len(), listed)?;
+        let first = values.rows.first().map_or(&[][..], |row| row.as_slice());
+        check_width(first.len(), targets.len(), listed).map_err(|e| match (first.get(targets.len()), names.get(first.len())) {
+            (Some(cell), _) => self.locate(e, cell),
+            (_, Some(name)) => self.locate(e, name),
+            _ => e,
+        })?;
         let is_given: Vec<bool> = (0..targets.len()).map(|at| !values.rows.iter().all(|row| row.get(at).is_none_or(is_default))).collect();
         let cells = self.cells(values, &|binder, at, cell| {
             let column = &relation.columns[targets[at]];

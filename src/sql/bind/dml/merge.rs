@@ -4,13 +4,11 @@ use super::update::refuse_append_only;
 use super::{Modification, PendingStep};
 use crate::bind::expr::{Typed, aggregate_call, when};
 use crate::bind::query::scope::FromItem;
-use crate::bind::query::{QueryBinder, plans, refuse, scan, unsupported};
+use crate::bind::query::{QueryBinder, plans, refuse, unsupported};
 use crate::statement::DmlKind;
-use arrow::datatypes::{Field, Schema};
+use arrow::datatypes::DataType;
 use datafusion::common::JoinType;
 use datafusion::logical_expr::{Case, Expr, LogicalPlan, lit};
-use eddyline_expr::bound::StepSource;
-use eddyline_expr::encode::column_name;
 use eddyline_protocol::Relation;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, JoinConstraint, MergeAction, MergeClause, MergeClauseKind, MergeInsertExpr, MergeInsertKind, MergeUpdateExpr};
@@ -46,7 +44,7 @@ impl QueryBinder<'_> {
         let (plan, action) =
             (plans::extend(matched.plan, vec![Expr::Case(Case::new(None, branches, None)).alias(&column.name)])?, Expr::Column(column));
         let rows = self.materialized(plans::filter(plan, Some(action.clone().is_not_null()))?)?;
-        self.check_once(rows.clone(), key)?;
+        self.check_once(rows.clone(), key, "MERGE")?;
         for (number, change) in changes.into_iter().enumerate() {
             let plan = plans::filter(rows.clone(), Some(action.clone().eq(lit(number as i32))))?;
             self.push_step(PendingStep::Modify(Box::new(Modification { plan, ..change })));
@@ -75,24 +73,12 @@ impl QueryBinder<'_> {
         Ok(Some(Modification::new(relation, kind, plans::one_row(), [old, &new].concat())))
     }
 
-    /// Makes a plan a step. Returns a scan of its result with the same columns.
-    fn materialized(&mut self, plan: LogicalPlan) -> Result<LogicalPlan> {
-        let schema = plan.schema().clone();
-        let fields: Vec<Field> =
-            schema.fields().iter().enumerate().map(|(at, f)| Field::new(column_name(at), f.data_type().clone(), true)).collect();
-        let source = StepSource { step: self.push_step(PendingStep::Rows(plan)), schema: Arc::new(Schema::new(fields)) };
-        let plan = scan(&self.fresh("merge").name, Arc::new(source))?.plan;
-        let columns =
-            plans::columns(&plan).into_iter().zip(schema.columns()).map(|(value, c)| value.alias_qualified(c.relation, c.name)).collect();
-        plans::project(plan, columns)
-    }
-
     /// Adds a step that fails if two source rows change the same target row.
-    fn check_once(&mut self, rows: LogicalPlan, key: Vec<Expr>) -> Result<()> {
+    pub(super) fn check_once(&mut self, rows: LogicalPlan, key: Vec<Expr>, command: &str) -> Result<()> {
         let count = self.fresh("count");
         let matched = plans::filter(rows, Some(key[0].clone().is_not_null()))?;
         let counted = plans::aggregate(matched, key, vec![aggregate_call("count", vec![lit(1i64)])?.alias(&count.name)])?;
-        let repeated = self.call("eddy_merge_repeats", vec![Typed::new(Expr::Column(count), arrow::datatypes::DataType::Int64)])?;
+        let repeated = self.call("eddy_merge_repeats", vec![Typed::new(Expr::Column(count), DataType::Int64), Typed::literal(command)])?;
         self.push_step(PendingStep::Rows(plans::filter(counted, Some(repeated.expr))?));
         Ok(())
     }

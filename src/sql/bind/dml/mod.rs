@@ -8,6 +8,7 @@ mod conflict;
 pub(super) mod copy;
 mod insert;
 mod merge;
+mod returning;
 pub(super) mod rows;
 mod short;
 mod update;
@@ -17,21 +18,17 @@ pub(crate) use columns::{
 };
 
 use super::Binder;
-use super::expr::Typed;
-use super::query::{Planned, QueryBinder, RowOrder, RowSet, origin, plans, refuse};
-use crate::encode::encode_expr;
+use super::query::scope::NameScope;
+use super::query::{QueryBinder, RowSet, plans, scan};
 use crate::statement::{Bound, Compound, CompoundStep, Dml, DmlKind, Returning};
 use arrow::datatypes::{DataType, Field, Schema};
 use conflict::ConflictAction;
-use datafusion::common::DFSchema;
-use datafusion::logical_expr::{Expr, LogicalPlan, TableScan, Volatility};
+use datafusion::logical_expr::{Expr, LogicalPlan};
 use eddyline_expr::bound::{BoundQuery, StepSource};
 use eddyline_expr::encode::column_name;
-use eddyline_expr::registry;
-use eddyline_expr::walk::Walk;
 use eddyline_protocol::Relation;
-use eddyline_types::{Error, ObjectId, Result, SqlState};
-use sqlparser::ast::{Query, SelectItem, SetExpr, Statement};
+use eddyline_types::{Error, ObjectId, Result};
+use sqlparser::ast::{Query, SetExpr, SetOperator, SetQuantifier, Statement};
 use std::sync::Arc;
 
 /// A change of one table, before the parameter types are final.
@@ -44,6 +41,8 @@ pub(crate) struct Modification {
     numbered: Vec<(usize, ObjectId)>,
     conflict: Option<ConflictAction>,
     returning: Option<Returning>,
+    /// The tables and columns of FROM or USING.
+    others: Option<NameScope>,
 }
 
 pub(crate) enum PendingStep {
@@ -53,11 +52,11 @@ pub(crate) enum PendingStep {
 
 impl Modification {
     fn new(relation: &Arc<Relation>, kind: DmlKind, plan: LogicalPlan, values: Vec<Expr>) -> Self {
-        Modification { relation: relation.clone(), kind, plan, values, numbered: Vec::new(), conflict: None, returning: None }
+        Modification { relation: relation.clone(), kind, plan, values, numbered: Vec::new(), conflict: None, returning: None, others: None }
     }
 
     fn finish(self, binder: &Binder<'_>, parameters: &[DataType]) -> Result<Dml> {
-        let Modification { relation, kind, plan, values, numbered, conflict, returning } = self;
+        let Modification { relation, kind, plan, values, numbered, conflict, returning, others: _ } = self;
         let columns = relation.columns.iter().filter(|column| kind != DmlKind::Insert || !column.is_row_id()).cycle();
         let fields: Vec<Field> =
             columns.take(values.len()).map(|column| Field::new(&column.name, column.data_type.clone(), true)).collect();
@@ -123,29 +122,9 @@ pub(super) fn bind_modifying(binder: &Binder<'_>, statement: &Statement) -> Resu
         Statement::Merge(_) => "MERGE",
         _ => "SELECT",
     };
-    let result = result.map(|rows| binder.planned(rows, Vec::new()).map(Planned::bound)).transpose()?;
+    let result = result.map(|rows| binder.planned(rows, Vec::new()).map(|planned| planned.returned(binder.context.catalog))).transpose()?;
     let reads = binder.reads.borrow().iter().copied().collect();
     Ok(Bound::Compound(Box::new(Compound { steps, counted_from, command, result, parameters, reads })))
-}
-
-/// Whether the writer can compute an expression from a changed row, without the query engine.
-fn is_of_row(expr: &Expr) -> bool {
-    !expr.has(|part| match part {
-        Expr::ScalarFunction(call) => call.func.signature().volatility == Volatility::Stable || registry::offered(call.name()).is_none(),
-        other => matches!(other, Expr::Placeholder(_)) || plans::subquery_of(other).is_some(),
-    })
-}
-
-fn encoded(items: &[(String, Expr)], schema: &DFSchema, relation: &Relation) -> Result<Returning> {
-    let exprs = items.iter().map(|(_, expr)| encode_expr(expr, schema)).collect::<Result<Vec<_>>>()?;
-    let fields = items.iter().zip(&exprs).map(|((name, expr), encoded)| {
-        let field = Field::new(name, encoded.data_type.clone(), true);
-        match expr.try_as_col().and_then(|column| schema.maybe_index_of_column(column)) {
-            Some(position) if !relation.columns[position].hidden => origin::from(field, relation, position),
-            _ => field,
-        }
-    });
-    Ok(Returning { output: Arc::new(Schema::new(fields.collect::<Vec<_>>())), exprs })
 }
 
 impl QueryBinder<'_> {
@@ -158,49 +137,35 @@ impl QueryBinder<'_> {
 
     /// Adds the steps of a statement. Returns its RETURNING rows, unless it `is_alone` and its one step returns them itself.
     pub fn modify(&mut self, statement: &Statement, is_alone: bool) -> Result<Option<RowSet>> {
-        let ((mut change, name), list) = match statement {
+        let ((change, name), list) = match statement {
             Statement::Insert(insert) => (self.insert(insert)?, &insert.returning),
             Statement::Update(update) => (self.update(update)?, &update.returning),
             Statement::Delete(delete) => (self.delete(delete)?, &delete.returning),
             Statement::Merge(merge) => return self.merge(merge).map(|()| None),
             _ => return Err(Error::internal("a data-modifying statement was expected")),
         };
-        let rows = list.as_deref().map(|list| self.returning(&mut change, &name, list, is_alone)).transpose()?;
-        self.push_step(PendingStep::Modify(Box::new(change)));
-        Ok(rows.flatten())
+        let changes = self.without_conflict_subqueries(change)?;
+        let (is_alone, mut result) = (is_alone && changes.len() == 1, None);
+        for mut change in changes {
+            let rows = list.as_deref().map(|list| self.returning(&mut change, &name, list, is_alone)).transpose()?.flatten();
+            self.push_step(PendingStep::Modify(Box::new(change)));
+            result = match (result, rows) {
+                (Some(first), Some(second)) => Some(self.set_operation(SetOperator::Union, SetQuantifier::All, first, second)?),
+                (_, rows) => rows,
+            };
+        }
+        Ok(result)
     }
 
-    fn returning(&mut self, change: &mut Modification, name: &str, list: &[SelectItem], is_alone: bool) -> Result<Option<RowSet>> {
-        let relation = &change.relation;
-        let is_joined = change.kind != DmlKind::Insert && change.plan.schema().fields().len() > relation.columns.len();
-        let has_star = list.iter().any(|item| matches!(item, SelectItem::Wildcard(_)));
-        let hint = format!("RETURNING sees only the columns of {name}, not those of FROM or USING. All of them are {name}.*.");
-        refuse(&[(is_joined && has_star, "RETURNING * with FROM or USING")]).map_err(|e| e.with_hint(&hint))?;
-        let mut changed = self.stored(relation, name, false)?;
-        self.enter(&changed, "RETURNING");
-        let items = self.select_list(list).map_err(|error| match error.sqlstate() {
-            SqlState::UNDEFINED_TABLE if is_joined => {
-                Error::unsupported("RETURNING a column of FROM or USING is not supported").with_hint(hint)
-            }
-            _ if is_joined => error.with_hint(hint),
-            _ => error,
-        })?;
-        self.leave();
-        let schema = changed.plan.schema().clone();
-        if is_alone && items.iter().all(|(_, value)| is_of_row(&value.expr)) {
-            let items =
-                items.into_iter().map(|(name, value): (String, Typed)| Ok((name, self.typed(value)?.expr))).collect::<Result<Vec<_>>>()?;
-            change.returning = Some(encoded(&items, &schema, relation)?);
-            return Ok(None);
-        }
-        // New rows have no row id yet.
-        let stored = relation.columns.iter().zip(plans::columns(&changed.plan));
-        let all: Vec<_> =
-            stored.map(|(c, value)| (c.name.clone(), if c.is_row_id() { Typed::literal(0i64).expr } else { value })).collect();
-        change.returning = Some(encoded(&all, &schema, relation)?);
-        if let LogicalPlan::TableScan(TableScan { source, .. }) = &mut changed.plan {
-            *source = Arc::new(StepSource { step: self.steps.as_ref().map_or(0, Vec::len), schema: relation.schema() });
-        }
-        self.project(changed.plan, items, RowOrder::default()).map(Some)
+    /// Makes a plan a step. Returns a scan of its result with the same columns.
+    pub fn materialized(&mut self, plan: LogicalPlan) -> Result<LogicalPlan> {
+        let schema = plan.schema().clone();
+        let fields: Vec<Field> =
+            schema.fields().iter().enumerate().map(|(at, f)| Field::new(column_name(at), f.data_type().clone(), true)).collect();
+        let source = StepSource { step: self.push_step(PendingStep::Rows(plan)), schema: Arc::new(Schema::new(fields)) };
+        let plan = scan(&self.fresh("step").name, Arc::new(source))?.plan;
+        let columns =
+            plans::columns(&plan).into_iter().zip(schema.columns()).map(|(value, c)| value.alias_qualified(c.relation, c.name)).collect();
+        plans::project(plan, columns)
     }
 }

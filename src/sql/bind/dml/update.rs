@@ -1,10 +1,10 @@
 //! UPDATE and DELETE.
 
 use super::Modification;
-use super::columns::{add_generated, is_default, settable};
-use crate::bind::expr::Typed;
+use super::columns::{add_generated, is_default, is_generated, settable};
+use crate::bind::expr::{Typed, plain_arguments};
 use crate::bind::names::folded;
-use crate::bind::query::scope::FromItem;
+use crate::bind::query::scope::{FromItem, NameScope};
 use crate::bind::query::{QueryBinder, plans, refuse, unsupported};
 use crate::statement::DmlKind;
 use datafusion::logical_expr::{Expr, LogicalPlan};
@@ -36,16 +36,30 @@ impl QueryBinder<'_> {
         self.binder.reads.borrow_mut().insert(relation.id);
         let mut item = self.stored(&relation, &alias.as_ref().map_or_else(|| relation.name.clone(), |alias| folded(&alias.name)), true)?;
         item.scope.tables[0].schema = alias.is_none().then(|| relation.schema_name.clone());
+        for columns in [&mut item.scope.columns, &mut item.scope.tables[0].columns] {
+            columns.iter_mut().zip(&relation.columns).for_each(|(column, definition)| column.hidden = definition.hidden);
+        }
         Ok((relation, item))
     }
 
     /// Enters a level over the target and the other tables. The plan has each matching target row once, its columns first.
-    fn matching_rows(&mut self, target: FromItem, others: &[TableWithJoins], selection: Option<&Sql>) -> Result<LogicalPlan> {
+    /// Also returns the names of the others.
+    fn matching_rows(
+        &mut self,
+        target: FromItem,
+        others: &[TableWithJoins],
+        selection: Option<&Sql>,
+    ) -> Result<(LogicalPlan, Option<NameScope>)> {
+        let width = target.scope.columns.len();
         let key = target.scope.tables[0].key.iter().cloned().map(Expr::Column).collect();
         let input = self.cross_joined(target, others)?;
         self.enter(&input, "UPDATE");
         let plan = plans::filter(input.plan, self.clause("WHERE", selection)?)?;
-        if others.is_empty() { Ok(plan) } else { plans::first_rows(plan, key, Vec::new(), self.fresh("first")) }
+        if others.is_empty() {
+            return Ok((plan, None));
+        }
+        let others = NameScope { tables: input.scope.tables[1..].to_vec(), columns: input.scope.columns[width..].to_vec() };
+        Ok((plans::first_rows(plan, key, Vec::new(), self.fresh("first"))?, Some(others)))
     }
 
     pub(super) fn update(&mut self, update: &ast::Update) -> Result<(Modification, String)> {
@@ -74,10 +88,10 @@ impl QueryBinder<'_> {
         refuse_append_only(&relation, "UPDATE")?;
         self.binder.read(&relation)?;
         let (name, old) = (target.scope.tables[0].name.clone(), plans::columns(&target.plan));
-        let plan = self.matching_rows(target, others, selection.as_ref())?;
+        let (plan, others) = self.matching_rows(target, others, selection.as_ref())?;
         let new = self.updated_row(&relation, &old, assignments)?;
         self.leave();
-        Ok((Modification::new(&relation, DmlKind::Update, plan, [old, new].concat()), name))
+        Ok((Modification { others, ..Modification::new(&relation, DmlKind::Update, plan, [old, new].concat()) }, name))
     }
 
     pub(super) fn delete(&mut self, delete: &ast::Delete) -> Result<(Modification, String)> {
@@ -95,9 +109,9 @@ impl QueryBinder<'_> {
             self.binder.read(&relation)?;
         }
         let (name, old) = (target.scope.tables[0].name.clone(), plans::columns(&target.plan));
-        let plan = self.matching_rows(target, using.as_deref().unwrap_or_default(), selection.as_ref())?;
+        let (plan, others) = self.matching_rows(target, using.as_deref().unwrap_or_default(), selection.as_ref())?;
         self.leave();
-        Ok((Modification::new(&relation, DmlKind::Delete, plan, old), name))
+        Ok((Modification { others, ..Modification::new(&relation, DmlKind::Delete, plan, old) }, name))
     }
 
     /// All columns of a row after a SET list.
@@ -106,9 +120,14 @@ impl QueryBinder<'_> {
         // Whether a column was assigned as a whole.
         let mut assigned: BTreeMap<usize, bool> = BTreeMap::new();
         for ast::Assignment { target, value } in assignments {
+            let listed = match value {
+                Sql::Function(call) if call.name.to_string().eq_ignore_ascii_case("row") => plain_arguments(call)?,
+                _ => Vec::new(),
+            };
             let (names, written) = match (target, value) {
                 (AssignmentTarget::ColumnName(name), value) => (std::slice::from_ref(name), std::slice::from_ref(value)),
                 (AssignmentTarget::Tuple(names), Sql::Tuple(values)) => (names.as_slice(), values.as_slice()),
+                (AssignmentTarget::Tuple(names), _) if listed.iter().any(is_default) => (names.as_slice(), listed.as_slice()),
                 (AssignmentTarget::Tuple(names), _) => (names.as_slice(), &[][..]),
             };
             let fields = if written.is_empty() { self.row_operand(value).and_then(|row| self.fields(row))? } else { Vec::new() };
@@ -116,6 +135,9 @@ impl QueryBinder<'_> {
                 return Err(Error::user(SqlState::SYNTAX_ERROR, "number of columns does not match number of values"));
             }
             for (at, name) in names.iter().enumerate() {
+                if is_generated(relation, name) && written.get(at).is_some_and(is_default) {
+                    continue;
+                }
                 let composite = super::columns::composite_of(relation, name);
                 let position = composite.map_or_else(|| settable(self.binder, relation, name), Ok)?;
                 let column = &relation.columns[position];

@@ -3,8 +3,10 @@
 
 use super::calls::{CallSyntax, as_fields, fields_of, types_of};
 use super::coercion::folded;
+use super::containers::row_of;
 use super::frames::BoundWindow;
-use super::{Typed, enums, order_key, pack, sort_key, unpack, when};
+use super::value::internal;
+use super::{Flavor, Typed, enums, null, order_key, pack, sort_key, unpack, when};
 use crate::bind::query::scope::CallKind;
 use crate::bind::query::{QueryBinder, plans, refuse};
 use arrow::datatypes::DataType;
@@ -89,7 +91,11 @@ impl QueryBinder<'_> {
                 let ranks = sorted.into_iter().map(enums::ranked).collect::<Result<_>>()?;
                 return enums::labelled(self.ordered_set(name, args, ranks, items, &input)?, of);
             }
-            return self.ordered_set(name, args, sorted, items, &input);
+            let is_member = name == "mode" || (name == "percentile_disc" && args.iter().all(|arg| arg.element_type().is_none()));
+            let flavor = if is_member { sorted[0].clone().into_whole().flavor } else { Flavor::Plain };
+            return self
+                .ordered_set(name, args, sorted, items, &input)
+                .map(|value| if is_member { Typed { flavor, ..value } } else { value });
         }
         if input.distinct && !sorted.iter().all(|key| args.iter().any(|arg| arg.expr == key.expr)) {
             let message = "in an aggregate with DISTINCT, ORDER BY expressions must appear in argument list";
@@ -140,12 +146,16 @@ impl QueryBinder<'_> {
                 self.convert(args.remove(0), &DataType::Boolean).and_then(|value| self.primitive(name, vec![value], input))
             }
             ("array_agg", [_]) => self.collected(args.remove(0), input),
-            ("jsonb_agg", [_]) => self.collected(args.remove(0), input).and_then(|array| self.call("to_jsonb", vec![array])),
+            ("jsonb_agg", [_]) => {
+                let array = self.padded(args.remove(0)).and_then(|value| self.collected(value, input))?;
+                self.call("to_jsonb", vec![array])
+            }
             ("jsonb_object_agg", [_, _]) => {
                 // Repeated pairs change nothing.
                 let input = &AggregateInput { distinct: false, ..input.clone() };
-                let key = self.convert(args.remove(0), &DataType::Utf8)?;
-                let arrays = vec![self.collected(key, input)?, self.collected(args.remove(0), input)?];
+                let (key, value) = (self.padded(args.remove(0))?, self.padded(args.remove(0))?);
+                let key = if key.ty.is_nested() { self.convert(key, &DataType::Utf8)? } else { key };
+                let arrays = vec![self.collected(key, input)?, self.collected(value, input)?];
                 self.call("eddy_jsonb_object", arrays)
             }
             ("string_agg", [_, _]) => self.concatenated(args.remove(0), args.remove(0), input),
@@ -220,7 +230,9 @@ impl QueryBinder<'_> {
     }
 
     fn interval_total(&mut self, name: &str, value: Typed, input: &AggregateInput) -> Result<Typed> {
-        refuse(&[(input.distinct, "sum or avg of DISTINCT intervals")])?;
+        if input.distinct {
+            return self.sorted(value, input).and_then(|all| self.call("eddy_interval_total", vec![all, Typed::literal(name == "avg")]));
+        }
         let mut sums = Vec::new();
         for field in ["eddy_interval_months", "eddy_interval_days", "eddy_interval_micros"] {
             let sum = self.call(field, vec![value.clone()]).and_then(|field| self.total("sum", field, input))?;
@@ -258,7 +270,13 @@ impl QueryBinder<'_> {
             let pairs = input.filtered(args.remove(1).expr.is_not_null());
             return self.primitive("count", args, &pairs);
         }
-        self.primitive(name, args, input)
+        let result = self.primitive(name, args.clone(), input)?;
+        if !matches!(name, "var_pop" | "stddev_pop") || self.binder.for_view {
+            return Ok(result);
+        }
+        // The batch engine returns 0 for any single value; it is NaN for one that is not finite.
+        let zero = self.primitive("max", args, input)?.expr * lit(0f64);
+        Ok(Typed::new(result.expr + zero, result.ty))
     }
 
     /// The values in one array. Distinct ones are sorted, as in PostgreSQL.
@@ -271,6 +289,12 @@ impl QueryBinder<'_> {
     fn sorted(&mut self, value: Typed, input: &AggregateInput) -> Result<Typed> {
         if let Some(of) = value.enum_type() {
             return enums::labelled(self.sorted(enums::ranked(value)?, input)?, of);
+        }
+        if value.declared().is_some_and(|row| row.has_enum()) && value.element_type().is_none() {
+            let (ty, is_row) = (DataType::new_list(value.ty.clone(), true), value.expr.clone().is_not_null());
+            let pair = row_of(vec![("key".into(), enums::ranked(value.clone())?), ("value".into(), value.clone())])?;
+            let pairs = self.sorted(Typed::new(when(is_row, pair.expr, None), pair.ty), input)?;
+            return Ok(Typed::new(internal("eddy_second_fields", vec![null(&ty)?, pairs.expr]), ty).declared_as(value.declared()));
         }
         let (descending, nulls_first) = input.order.first().map_or((false, false), |key| (!key.asc, key.nulls_first));
         let array = self.primitive("array_agg", vec![value], &input.unordered())?;
@@ -315,6 +339,9 @@ impl QueryBinder<'_> {
     }
 
     fn percentile(&mut self, name: &str, fraction: Typed, mut value: Typed, input: &AggregateInput) -> Result<Typed> {
+        if name == "percentile_cont" && matches!(value.ty, DataType::Time64(_)) {
+            value = self.convert(value, &eddyline_expr::functions::types::Type::Interval.arrow())?;
+        }
         if name == "percentile_cont" && !matches!(value.ty, DataType::Interval(_)) {
             if !value.ty.is_numeric() {
                 return Err(unknown(name, &[fraction.ty, value.ty]));
@@ -340,6 +367,7 @@ impl QueryBinder<'_> {
 
     /// The rank that a row would have, from the number of rows that sort before it.
     fn hypothetical(&mut self, name: &str, row: Vec<Typed>, sorted: Vec<Typed>, input: &AggregateInput) -> Result<Typed> {
+        self.levels[input.depth].ranks_column |= row.iter().any(|value| value.expr.any_column_refs());
         let mut is_counted = lit(name == "cume_dist");
         for ((value, given), key) in sorted.iter().zip(row).zip(&input.order).rev() {
             let mut pair = self.comparable("<", vec![value.clone(), given])?;

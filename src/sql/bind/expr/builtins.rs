@@ -8,6 +8,7 @@ use eddyline_expr::functions::type_name;
 use eddyline_expr::functions::types::Type;
 use eddyline_expr::pg_types::{NUMERIC, TIMESTAMP};
 use eddyline_expr::{ordering, registry};
+use eddyline_types::network::is_network;
 use eddyline_types::{Error, Result, sql_types};
 use std::mem::take;
 
@@ -18,15 +19,13 @@ impl QueryBinder<'_> {
         if let Some(value) = self.enum_function(name, args)? {
             return Ok(Some(value));
         }
+        if let Some(value) = self.respelt(name, args)? {
+            return Ok(Some(value));
+        }
         Ok(Some(match (name, args.as_slice()) {
             ("coalesce" | "greatest" | "least", [_, ..]) => self.choice(name, take(args))?,
             ("nullif", [_, _]) => self.null_if(args.remove(0), args.remove(0))?,
             ("mod", [_, _]) => self.operator("%", args.remove(0), args.remove(0))?,
-            ("jsonb_set_lax", [_, _, new] | [_, _, new, _]) => {
-                let new = self.convert(new.clone(), &sql_types::JSONB)?;
-                args[2] = self.call("coalesce", vec![new, Typed::untyped(Some("null"))])?;
-                self.call("jsonb_set", take(args))?
-            }
             _ if name.starts_with("map_") => self.map_function(name, args)?,
             ("jsonb_populate_record" | "json_populate_record", [_, _]) => self.populated(args.remove(0), args.remove(0))?,
             ("format_type", [oid, _]) => {
@@ -72,8 +71,15 @@ impl QueryBinder<'_> {
         for (arg, to) in args.iter_mut().zip(types).filter(|(arg, _)| arg.is_untyped()) {
             *arg = self.convert(arg.clone(), &to.arrow())?;
         }
-        if matches!(name, "~" | "~*" | "!~" | "!~*" | "similar_to" | "octet_length" | "concat" | "concat_ws" | "format") {
-            for arg in args.iter_mut().filter(|arg| matches!(arg.flavor, Flavor::Char(_))) {
+        // These cast to text, which spells an address differently from its output.
+        if matches!(name, "||" | "quote_literal" | "quote_nullable") && args.iter().all(|arg| arg.element_type().is_none()) {
+            for arg in args.iter_mut().filter(|arg| is_network(&arg.ty)) {
+                *arg = self.convert(arg.clone(), &DataType::Utf8)?;
+            }
+        }
+        let builds_json = name.contains("_build_") || name.ends_with("to_json") || name == "to_jsonb";
+        if builds_json || matches!(name, "~" | "~*" | "!~" | "!~*" | "similar_to" | "octet_length" | "concat" | "concat_ws" | "format") {
+            for arg in args.iter_mut().filter(|arg| !matches!(arg.flavor, Flavor::Plain)) {
                 *arg = self.padded(arg.clone())?;
             }
         }

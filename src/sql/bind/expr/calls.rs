@@ -128,6 +128,7 @@ fn named_parameters(function: &str) -> Vec<(&'static str, Option<&'static str>)>
         "make_interval" => ["years", "months", "weeks", "days", "hours", "mins", "secs"].map(|name| (name, Some("0"))).into(),
         "make_date" => ["year", "month", "day"].map(|name| (name, None)).into(),
         "jsonb_set" => vec![("jsonb_in", None), ("path", None), ("replacement", None), ("create_if_missing", Some("true"))],
+        "jsonb_set_lax" => [named_parameters("jsonb_set"), vec![("null_value_treatment", Some("'use_json_null'"))]].concat(),
         "jsonb_insert" => vec![("jsonb_in", None), ("path", None), ("replacement", None), ("insert_after", Some("false"))],
         _ if function.starts_with("jsonb_path_") => {
             vec![("target", None), ("path", None), ("vars", Some("'{}'")), ("silent", Some("false"))]
@@ -181,6 +182,10 @@ impl QueryBinder<'_> {
             syntax.check_scalar(name)?;
             return self.arguments(name, fixed, &[]).and_then(|fixed| self.variadic(name, fixed, value));
         }
+        if let ("normalize", [text, FunctionArg::Unnamed(FunctionArgExpr::Expr(Sql::Identifier(form)))]) = (name, syntax.args) {
+            let args = [self.arguments(name, std::slice::from_ref(text), &[])?, vec![Typed::literal(form.value.to_uppercase())]].concat();
+            return syntax.check_scalar(name).and_then(|()| self.call(name, args));
+        }
         let is_positional = syntax.args.iter().all(|arg| matches!(arg, FunctionArg::Unnamed(_)));
         let references = self.level().references.len();
         let args = self.arguments(name, syntax.args, &if is_positional { Vec::new() } else { named_parameters(name) })?;
@@ -201,6 +206,12 @@ impl QueryBinder<'_> {
                 self.aggregate_function(name, args, &syntax)
             }
             None if is_window => Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("window function {name} requires an OVER clause"))),
+            // `f(row)` is `row.f`.
+            _ if matches!(args.as_slice(), [Typed { ty: DataType::Struct(fields), .. }] if fields.find(name).is_some())
+                && self.binder.scalar_function(name).is_none() =>
+            {
+                syntax.check_scalar(name).and_then(|()| self.field(args[0].clone(), name))
+            }
             _ => self.call(name, args).and_then(|value| syntax.check_scalar(name).map(|()| value)),
         }
     }
@@ -234,6 +245,8 @@ impl QueryBinder<'_> {
         let array = self.expr(array)?;
         match (name, args.pop(), args.is_empty()) {
             ("concat", None, _) => self.call("array_to_string", vec![array, Typed::literal("")]),
+            ("format", Some(template), true) => self.call("eddy_format", vec![template, array]),
+            ("jsonb_build_array" | "json_build_array", None, _) => self.flattened(array).and_then(|all| self.call("to_jsonb", vec![all])),
             ("concat_ws", Some(separator), true) => self.call("array_to_string", vec![array, separator]),
             ("jsonb_extract_path" | "json_extract_path", Some(json), true) => self.call("#>", vec![json, array]),
             ("jsonb_extract_path_text" | "json_extract_path_text", Some(json), true) => self.call("#>>", vec![json, array]),
@@ -251,6 +264,7 @@ impl QueryBinder<'_> {
     /// [`QueryBinder::call`] without the special forms.
     pub(super) fn registered(&mut self, name: &str, args: Vec<Typed>) -> Result<Typed> {
         let Some(function) = self.binder.scalar_function(name) else {
+            refuse(&[(self.binder.context.system.scalar_function(name).is_some(), &format!("{name}() in a view or sink"))])?;
             let (error, names) = (unknown(name, &types_of(&args)), registry::offered_names());
             let aggregates = registry::session_state().aggregate_functions().keys();
             return Err(match output::nearest(name, names.iter().chain(aggregates).map(String::as_str)) {
@@ -280,6 +294,9 @@ impl QueryBinder<'_> {
         if self.binder.for_view && args.len() > 1 && (name.contains('~') || name.contains("regexp_") || name == "similar_to") {
             // A bad constant pattern would fail every row.
             super::constant(&function.call([&[Typed::literal("").expr], &args[1..]].concat()))?;
+        }
+        if name.contains("jsonb_path_") || matches!(name, "@?" | "@@") {
+            args.get(1).and_then(|path| path.as_literal()?.try_as_str()?).map_or(Ok(()), functions::check_path)?;
         }
         Ok(Typed::new(function.call(args), choice.result))
     }

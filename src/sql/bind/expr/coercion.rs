@@ -1,19 +1,23 @@
 //! Type conversion (chapter 10 of PostgreSQL's manual): untyped values, common types, and implicit, assignment and explicit casts.
 
+use super::containers::{field_values, row_of};
 use super::literals::{bits, parameter, parameter_index};
-use super::{Flavor, Typed, constant, enums, null};
+use super::value::internal;
+use super::{Flavor, Typed, constant, enums, null, when};
 use crate::bind::names::path;
-use crate::bind::query::QueryBinder;
+use crate::bind::query::{QueryBinder, unsupported};
 use crate::bind::types;
 use arrow::datatypes::DataType;
 use datafusion::logical_expr::Expr;
 use eddyline_expr::assignment::is_assignable;
 use eddyline_expr::errors::from_datafusion;
+use eddyline_expr::functions::check_path;
 use eddyline_expr::operators::types::{beside, common_type};
 use eddyline_expr::pg_types::{NUMERIC, TIMESTAMP};
 use eddyline_expr::{casts, pg_types};
 use eddyline_protocol::ColumnDef;
 use eddyline_types::time_zone::labelled;
+use eddyline_types::value_parse::{has_bounds, is_not_finite};
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, ArrayElemTypeDef};
 
@@ -21,8 +25,17 @@ use sqlparser::ast::{self, ArrayElemTypeDef};
 const FUNCTION_COLUMNS: [&str; 9] =
     ["oprcode", "prsstart", "prstoken", "prsend", "prsheadline", "prslextype", "tmplinit", "tmpllexize", "amhandler"];
 
+fn is_padded(column: &ColumnDef) -> bool {
+    matches!(Flavor::of(column), Flavor::Char(_)) || column.declared.as_ref().is_some_and(|row| row.fields.iter().any(is_padded))
+}
+
 fn plain_cast(value: Typed, to: &DataType) -> Result<Typed> {
     Ok(Typed::new(casts::cast(value.expr, &value.ty, to).map_err(from_datafusion)?, to.clone()))
+}
+
+/// The type of an array's innermost elements.
+fn leaf(ty: &DataType) -> &DataType {
+    if let DataType::List(element) = ty { leaf(element.data_type()) } else { ty }
 }
 
 /// The type that an untyped value takes next to one of type `other`. It is not rounded to the other's scale.
@@ -57,7 +70,10 @@ impl QueryBinder<'_> {
                 parameter(&untyped.id, Some(known.clone()))
             }
             _ if value.is_untyped() && value.is_null() => return Ok(Typed::new(null(to)?, to.clone())),
+            _ if to.is_decimal() && value.text().is_some_and(is_not_finite) => return Err(unsupported("NaN or infinity as a numeric")),
+            _ if to.is_nested() && value.text().is_some_and(has_bounds) => return Err(unsupported("an array with explicit bounds")),
             Expr::Literal(text, _) if value.is_untyped() => self.relative_time(&value, to)?.unwrap_or_else(|| Typed::literal(text.clone())),
+            _ if to.is_string() && matches!(value.ty, DataType::Struct(_)) => self.padded(value)?,
             _ if to.is_string() => self.displayed(value)?,
             _ => value,
         };
@@ -72,6 +88,14 @@ impl QueryBinder<'_> {
             (DataType::Timestamp(_, None) | DataType::Date32, DataType::Timestamp(_, Some(_))) => {
                 shifted(self, plain_cast(value, &TIMESTAMP)?)?
             }
+            (from, _) if from.is_nested() && [from, to].iter().any(|ty| labelled(ty, &zone) != **ty) => match (leaf(from), leaf(to)) {
+                (DataType::Utf8, _) => plain_cast(value, &labelled(to, &zone))?,
+                (_, DataType::Utf8) => self.in_session_zone(value)?,
+                _ => {
+                    let checked = plain_cast(value.clone(), to)?;
+                    Typed { expr: internal("eddy_cast_in_zone", vec![null(to)?, value.expr, Typed::literal(&*zone).expr]), ..checked }
+                }
+            },
             _ => value,
         };
         plain_cast(value, to)
@@ -109,10 +133,16 @@ impl QueryBinder<'_> {
         }
     }
 
-    /// A `char(n)` value with its padding.
+    /// A `char(n)` value, or a row of some, with its padding.
     pub(super) fn padded(&mut self, value: Typed) -> Result<Typed> {
         match value.flavor {
             Flavor::Char(length) if length > 0 => self.call("rpad", vec![value, Typed::literal(length as i32)]),
+            _ if matches!(value.ty, DataType::Struct(_)) && value.declared().is_some_and(|row| row.fields.iter().any(is_padded)) => {
+                let fields =
+                    field_values(&value)?.into_iter().map(|(name, field)| Ok((name, self.padded(field).and_then(|f| self.typed(f))?)));
+                let row = row_of(fields.collect::<Result<_>>()?)?;
+                Typed::new(when(value.expr.is_not_null(), row.expr, None), row.ty).within_limits()
+            }
             _ => Ok(value),
         }
     }
@@ -143,7 +173,19 @@ impl QueryBinder<'_> {
             .filter(|value| !value.is_untyped() && !matches!((&value.expr, &value.flavor), (Expr::Placeholder(_), Flavor::Plain)));
         let whole =
             |value: &Typed| if let Flavor::Row(_) = value.flavor { value.clone().into_whole().flavor } else { value.flavor.clone() };
-        let flavor = known.map(whole).reduce(shared).unwrap_or(Flavor::Plain);
+        let flavor = match known.map(whole).reduce(shared).unwrap_or(Flavor::Plain) {
+            // A string of another length is neither padded nor cut.
+            Flavor::Char(length)
+                if values
+                    .iter()
+                    .filter(|value| value.is_untyped())
+                    .filter_map(Typed::text)
+                    .any(|text| text.chars().count() != length as usize) =>
+            {
+                Flavor::Char(0)
+            }
+            other => other,
+        };
         let one = |value: Typed| {
             let value = match flavor {
                 _ if to.is_null() => return self.typed(value),
@@ -159,12 +201,31 @@ impl QueryBinder<'_> {
 
     /// The rule for UNION, CASE, ARRAY, VALUES, COALESCE, GREATEST and LEAST.
     pub fn unify(&mut self, construct: &str, values: Vec<Typed>) -> Result<Vec<Typed>> {
+        let values = self.with_fields_unified(construct, values)?;
         let to = self.common_type(&values).map_err(|(left, right)| {
             let message = format!("{construct} types {} and {} cannot be matched", pg_types::name(&left), pg_types::name(&right));
             Error::user(SqlState::DATATYPE_MISMATCH, message)
         })?;
         let is_real = to == DataType::Float64 && values.iter().all(|value| value.ty != to);
         self.converted(values, if is_real { &DataType::Float32 } else { &to })
+    }
+
+    /// An untyped field of a row constructor takes its type from the other rows.
+    fn with_fields_unified(&mut self, construct: &str, mut values: Vec<Typed>) -> Result<Vec<Typed>> {
+        let has_open_field = |value: &Typed| matches!(&value.flavor, Flavor::Row(fields) if fields.iter().any(Typed::is_untyped));
+        if values.len() < 2 || !values.iter().any(has_open_field) {
+            return Ok(values);
+        }
+        let rows = values.iter().map(|value| if value.is_untyped() { Ok(Vec::new()) } else { field_values(value) });
+        let Ok(mut rows) = rows.collect::<Result<Vec<_>>>() else { return Ok(values) };
+        for at in 0..rows.iter().map(Vec::len).max().unwrap_or(0) {
+            let unified = self.unify(construct, rows.iter().filter_map(|row| Some(row.get(at)?.1.clone())).collect())?;
+            rows.iter_mut().filter_map(|row| row.get_mut(at)).zip(unified).for_each(|((_, field), value)| *field = value);
+        }
+        for (value, fields) in values.iter_mut().zip(rows).filter(|(value, _)| has_open_field(value)) {
+            *value = self.row(fields)?;
+        }
+        Ok(values)
     }
 
     /// The assignment cast into a column.
@@ -207,7 +268,7 @@ impl QueryBinder<'_> {
             (_, "regnamespace") => return self.object_id(value, "regnamespace"),
             (_, "regproc" | "regprocedure") => return if value.is_untyped() { self.call("to_regproc", vec![value]) } else { Ok(value) },
             (_, "oid") if is_function && self.inference.reads_catalog => return Ok(Typed::literal(0u32)),
-            (_, "jsonpath") => return self.convert(value, &DataType::Utf8),
+            (_, "jsonpath") => return value.text().map_or(Ok(()), check_path).and_then(|()| self.convert(value, &DataType::Utf8)),
             (ast::DataType::Interval { fields, precision }, _) => {
                 return self.interval_with(value, &fields.map(|fields| fields.to_string()).unwrap_or_default(), *precision);
             }
@@ -220,7 +281,8 @@ impl QueryBinder<'_> {
         let value = enums::checked(Typed::new(expr, ty).declared_as(column.declared.filter(|declared| declared.precision.is_none())))?;
         // A cast truncates text; only assignment refuses what is too long.
         let Some(length) = column.length else { return self.with_precision(value, precision) };
-        let cut = self.call("left", vec![value, Typed::literal(length.chars as i32)])?;
+        let cut =
+            self.call(if value.ty.is_nested() { "eddy_truncated" } else { "left" }, vec![value, Typed::literal(length.chars as i32)])?;
         folded(if length.blanks_ignored { Typed { flavor: Flavor::Char(length.chars), ..self.call("rtrim", vec![cut])? } } else { cut })
     }
 

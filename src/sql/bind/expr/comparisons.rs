@@ -141,7 +141,7 @@ impl QueryBinder<'_> {
         self.quantified_array(left, symbol, array, all)
     }
 
-    pub(super) fn quantified_array(&mut self, left: Typed, symbol: &str, array: Typed, all: bool) -> Result<Typed> {
+    pub fn quantified_array(&mut self, left: Typed, symbol: &str, array: Typed, all: bool) -> Result<Typed> {
         let array = if left.element_type().is_some() { array } else { self.flattened(array)? };
         let not_an_array = || Error::user(SqlState::WRONG_OBJECT_TYPE, "op ANY/ALL (array) requires array on right side");
         let element = array.element_type().ok_or_else(not_an_array)?;

@@ -97,7 +97,7 @@ impl QueryBinder<'_> {
     }
 
     /// An empty array takes its type from its context.
-    pub(super) fn array(&mut self, elements: Vec<Typed>) -> Result<Typed> {
+    pub fn array(&mut self, elements: Vec<Typed>) -> Result<Typed> {
         if elements.is_empty() {
             return Ok(Typed::untyped(Some("{}")));
         }

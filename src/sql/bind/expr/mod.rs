@@ -12,6 +12,7 @@ mod literals;
 mod maps;
 mod operators;
 mod set_functions;
+mod spellings;
 mod sql_functions;
 mod subqueries;
 mod value;
@@ -21,6 +22,7 @@ pub(super) use aggregates::aggregate_call;
 pub(super) use calls::{call_syntax, plain_arguments};
 pub(super) use enums::{order_key, ranked_type};
 pub(super) use sql_functions::FunctionFrame;
+pub(super) use subqueries::opaque;
 pub(super) use value::{Flavor, Typed, constant, equality_key, null, sort_key, when};
 pub(crate) use value::{pack, unpack};
 
@@ -121,7 +123,10 @@ impl QueryBinder<'_> {
         let text = |text: &str| Sql::value(ast::Value::SingleQuotedString(text.to_owned()));
         match node {
             Sql::SimilarTo { negated, expr, pattern, escape_char } => {
-                let escape = escape_char.clone().map_or_else(|| text("\\"), Sql::Value);
+                let (pattern, escape) = match pattern.as_ref() {
+                    Sql::BinaryOp { left, op, right } if operators::symbol(op) == "ESCAPE" => (left, right.as_ref().clone()),
+                    _ => (pattern, escape_char.clone().map_or_else(|| text("\\"), Sql::Value)),
+                };
                 Ok(self.keyword_call("similar_to", &[Some(expr), Some(pattern), Some(&escape)])?.negated_if(*negated))
             }
             Sql::AtTimeZone { timestamp, time_zone } => self.keyword_call("timezone", &[Some(time_zone), Some(timestamp)]),
@@ -152,7 +157,10 @@ impl QueryBinder<'_> {
                 self.call(name, args)
             }
             Sql::Map(ast::Map { entries }) => self.map_constructor(entries),
-            Sql::IsNormalized { .. } => Err(unsupported("IS NORMALIZED")),
+            Sql::IsNormalized { expr, form, negated } => {
+                let form = text(&form.map_or("NFC".to_owned(), |form| form.to_string()));
+                Ok(self.keyword_call("is_normalized", &[Some(expr), Some(&form)])?.negated_if(*negated))
+            }
             Sql::Wildcard(_) | Sql::GroupingSets(_) | Sql::Cube(_) | Sql::Rollup(_) | Sql::Prefixed { .. } => {
                 Err(Error::user(SqlState::SYNTAX_ERROR, format!("syntax error at or near \"{node}\"")))
             }

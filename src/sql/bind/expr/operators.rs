@@ -49,6 +49,9 @@ impl QueryBinder<'_> {
             UnaryOperator::Plus if is_signed => return Ok(value),
             UnaryOperator::Minus if is_signed => return self.negative(value),
             UnaryOperator::PGAbs => "abs",
+            UnaryOperator::PGSquareRoot if value.ty.is_decimal() => {
+                return self.convert(value, &DataType::Float64).and_then(|value| self.call("sqrt", vec![value]));
+            }
             UnaryOperator::PGSquareRoot => "sqrt",
             UnaryOperator::PGCubeRoot => "cbrt",
             UnaryOperator::PGPrefixFactorial | UnaryOperator::PGPostfixFactorial => "factorial",
@@ -92,6 +95,7 @@ impl QueryBinder<'_> {
             "||" if right.is_untyped() && left.element_type().is_some() => {
                 self.convert(right, &left.ty).and_then(|right| self.call(symbol, vec![left, right]))
             }
+            "ESCAPE" => self.call("like_escape", vec![left, right]),
             "OVERLAPS" => self.overlaps(left, right),
             "~~" | "~~*" | "!~~" | "!~~*" => {
                 if ![&left, &right].iter().all(|side| side.is_untyped() || side.ty.is_string() || side.ty == DataType::Binary) {
@@ -120,8 +124,8 @@ impl QueryBinder<'_> {
         let types = (type_of(&left, &right), type_of(&right, &left));
         let resolved = resolve(op, &types.0, &types.1).ok_or_else(|| no_operator(&left.ty, op.symbol(), &right.ty))?;
         (left, right) = (self.convert(left, &types.0)?, self.convert(right, &types.1)?);
-        if op == Arithmetic::Power && resolved.result == DataType::Float64 {
-            return self.converted(vec![left, right], &DataType::Float64).and_then(|both| self.call("power", both));
+        if op == Arithmetic::Power {
+            return self.converted(vec![left, right], &resolved.result).and_then(|both| self.call("power", both));
         }
         if let (Arithmetic::Divide, Some(dividend), Some(divisor)) = (op, left.expr.as_literal(), right.expr.as_literal())
             && let Some(quotient) = constant_quotient(dividend, divisor)

@@ -54,8 +54,8 @@ impl QueryBinder<'_> {
                 let object = self.call("jsonb_array_elements", vec![args.remove(1)])?;
                 return self.populated(args.remove(0), object).map(Some);
             }
-            "jsonb_path_query" => {
-                *args = vec![self.call("jsonb_path_query_array", take(args))?];
+            "jsonb_path_query" | "jsonb_path_query_tz" => {
+                *args = vec![self.call(&name.replace("query", "query_array"), take(args))?];
                 "eddy_jsonb_array_elements"
             }
             "_pg_expandarray" => "eddy_expandarray",

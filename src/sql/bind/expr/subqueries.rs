@@ -11,15 +11,8 @@ use eddyline_expr::registry;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{Expr as Sql, Query};
 
-fn has_one_row(plan: &LogicalPlan) -> bool {
-    match plan {
-        LogicalPlan::Projection(projection) => has_one_row(&projection.input),
-        LogicalPlan::Aggregate(aggregate) => aggregate.group_expr.is_empty(),
-        _ => false,
-    }
-}
-
-fn opaque(expr: Expr) -> Expr {
+/// The same value, about which the optimizer knows nothing.
+pub(crate) fn opaque(expr: Expr) -> Expr {
     registry::our_own(registry::CELL).expect("the binder's functions are registered").call(vec![expr])
 }
 
@@ -39,7 +32,7 @@ impl QueryBinder<'_> {
         let value = match node {
             Sql::Subquery(query) => self.query(query).and_then(|rows| self.scalar(rows))?,
             Sql::Exists { subquery, negated } => match self.query(subquery)?.plan {
-                plan if has_one_row(&plan) => Typed::boolean(lit(!negated)),
+                plan if plans::is_ungrouped_aggregate(&plan) => Typed::boolean(lit(!negated)),
                 plan => Typed::boolean(Expr::Exists(Exists::new(self.subquery(plan), *negated))),
             },
             Sql::InSubquery { expr, subquery, negated } => {
@@ -71,14 +64,18 @@ impl QueryBinder<'_> {
         }
         let (value, plan) = (only_column(&rows)?, rows.into_plan()?);
         // DataFusion would take it for NOT NULL, although it is NULL without a row.
-        let looks_not_null = !plan.schema().field(0).is_nullable() && !has_one_row(&plan);
+        let looks_not_null = !plan.schema().field(0).is_nullable() && !plans::is_ungrouped_aggregate(&plan);
         let expr = Expr::ScalarSubquery(self.subquery(plan));
         Ok(Typed { expr: if looks_not_null { opaque(expr) } else { expr }, ..value })
     }
 
     /// The other side of a row comparison or multiple assignment, where a subquery may have several columns.
     pub fn row_operand(&mut self, expr: &Sql) -> Result<Typed> {
-        let Sql::Subquery(query) = expr else { return self.expr(expr) };
+        let query = match expr {
+            Sql::Subquery(query) => query,
+            Sql::Nested(inner) => return self.row_operand(inner),
+            _ => return self.expr(expr),
+        };
         let rows = self.query(query)?;
         let fields = rows.columns.iter().map(|c| Ok((c.name.clone(), self.scalar(RowSet { columns: vec![c.clone()], ..rows.clone() })?)));
         fields.collect::<Result<_>>().and_then(|fields| self.row(fields))
@@ -106,7 +103,7 @@ impl QueryBinder<'_> {
             let amount = if rows.columns.len() > width.unwrap_or(1) { "many" } else { "few" };
             return Err(Error::user(SqlState::SYNTAX_ERROR, format!("subquery has too {amount} columns")));
         }
-        if width.is_none() && has_one_row(&rows.plan) {
+        if width.is_none() && plans::is_ungrouped_aggregate(&rows.plan) {
             return self.scalar(rows).and_then(|right| self.operator(symbol, left, right));
         }
         if let (None, Some(op)) = (width, comparison(symbol)) {

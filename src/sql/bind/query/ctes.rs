@@ -4,7 +4,9 @@ use super::from::renamed;
 use super::scope::ScopeColumn;
 use super::{QueryBinder, RowOrder, RowSet, plans, refuse, unsupported};
 use crate::bind::dml::modification_in;
+use crate::bind::expr::{Flavor, opaque};
 use crate::bind::names::folded;
+use crate::parse::traversal::Traversal;
 use crate::parse::walk;
 use arrow::datatypes::{DataType, Field, Schema};
 use datafusion::datasource::cte_worktable::CteWorkTable;
@@ -14,6 +16,7 @@ use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::walk::Walk;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, SetExpr, SetOperator, SetQuantifier};
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -31,37 +34,86 @@ fn invalid_recursion(message: String) -> Error {
     Error::user(SqlState("42P19"), message)
 }
 
-fn mentions(body: &SetExpr, name: &str) -> bool {
-    struct Mention<'n>(&'n str);
-    impl ast::Visitor for Mention<'_> {
+/// Explains why a recursive query's own name was not found.
+fn misplaced(error: Error, name: &str, fault: &str) -> Error {
+    let is_own = error.sqlstate() == SqlState::UNDEFINED_TABLE && error.message() == format!("relation \"{name}\" does not exist");
+    if is_own { invalid_recursion(format!("recursive query \"{name}\" {fault}")) } else { error }
+}
+
+/// The unqualified relation names in a query.
+fn mentioned(query: &ast::Query) -> BTreeSet<String> {
+    struct Names(BTreeSet<String>);
+    impl ast::Visitor for Names {
         type Break = ();
         fn pre_visit_relation(&mut self, relation: &ast::ObjectName) -> ControlFlow<()> {
-            let is_it = matches!(relation.0.as_slice(), [one] if one.as_ident().is_some_and(|name| folded(name) == self.0));
-            if is_it { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            if let [one] = relation.0.as_slice() {
+                self.0.extend(one.as_ident().map(folded));
+            }
+            ControlFlow::Continue(())
         }
     }
-    walk(body, &mut Mention(name)).is_break()
+    let mut names = Names(BTreeSet::new());
+    let _ = walk(query, &mut names);
+    names.0
+}
+
+/// The items of WITH RECURSIVE, each after those that it reads, and whether it mentions itself.
+fn by_dependency(items: &[ast::Cte]) -> Vec<(&ast::Cte, bool)> {
+    let mut pending: Vec<_> = items.iter().map(|item| (item, folded(&item.alias.name), mentioned(&item.query))).collect();
+    let mut sorted = Vec::new();
+    while !pending.is_empty() {
+        let is_ready =
+            |(_, own, reads): &(_, String, BTreeSet<String>)| pending.iter().all(|(_, name, _)| name == own || !reads.contains(name));
+        let (item, name, reads) = pending.remove(pending.iter().position(is_ready).unwrap_or(0));
+        sorted.push((item, reads.contains(&name)));
+    }
+    sorted
+}
+
+/// The batch engine fails if a column of the recursive term is nullable in the physical plan only.
+fn nullable(term: LogicalPlan) -> Result<LogicalPlan> {
+    let columns = plans::columns(&term).into_iter().zip(term.schema().fields());
+    let exprs = columns.map(|(value, field)| if field.is_nullable() { value } else { opaque(value).alias(field.name()) }).collect();
+    plans::project(term, exprs)
+}
+
+fn is_volatile(plan: &LogicalPlan) -> bool {
+    let mut found = false;
+    plans::visit_plan(plan, &mut |part| found |= part.is_volatile_node());
+    found
 }
 
 impl QueryBinder<'_> {
     pub fn with(&mut self, with: Option<&ast::With>) -> Result<()> {
         let Some(ast::With { with_token: _, recursive, cte_tables }) = with else { return Ok(()) };
         let outer = self.ctes.len();
+        let items = if *recursive { by_dependency(cte_tables) } else { cte_tables.iter().map(|item| (item, false)).collect() };
         // MATERIALIZED changes a result only with volatile functions, which `common_table` checks.
-        for ast::Cte { alias, query, from, materialized: _, closing_paren_token: _ } in cte_tables {
-            refuse(&[(from.is_some(), "WITH ... FROM")])?;
+        for (ast::Cte { alias, query, from, materialized: _, closing_paren_token: _ }, is_recursive) in items {
+            let traversal = from.as_ref().map(|name| Traversal::of(name).ok_or_else(|| unsupported("WITH ... FROM"))).transpose()?;
+            if traversal.is_some() && !is_recursive {
+                return Err(self.locate(Error::user(SqlState::SYNTAX_ERROR, "WITH query is not recursive"), alias));
+            }
+            let is_top = self.steps.is_some() && self.nesting == 1;
             let name = folded(&alias.name);
             if self.ctes[outer..].iter().any(|earlier| earlier.name == name) {
                 return Err(
                     self.locate(Error::user(SqlState("42712"), format!("WITH query name \"{name}\" specified more than once")), alias)
                 );
             }
-            let mut rows = match modification_in(query).filter(|_| self.steps.is_some() && self.nesting == 1) {
+            let mut rows = match modification_in(query).filter(|_| is_top) {
                 Some(statement) => {
-                    refuse(&[(query.with.is_some(), "WITH inside a data-modifying WITH query")])?;
-                    self.modify(statement, false)?
+                    let visible = self.ctes.len();
+                    self.nesting += 1;
+                    self.with(query.with.as_ref())?;
+                    self.nesting -= 1;
+                    let rows = self.modify(statement, false)?;
+                    self.ctes.truncate(visible);
+                    rows
                 }
-                None if *recursive && mentions(&query.body, &name) => Some(self.recursive(alias, query)?),
+                None if is_recursive => {
+                    Some(self.recursive(alias, query, &traversal.unwrap_or_default()).map_err(|e| self.locate(e, alias))?)
+                }
                 None => Some(self.query(query)?),
             };
             if let Some(rows) = &mut rows {
@@ -69,6 +121,9 @@ impl QueryBinder<'_> {
                 let mut nodes = 0..MAX_NODES;
                 if rows.plan.has(|_| nodes.next().is_none()) {
                     return Err(crate::parse::too_deep());
+                }
+                if is_top && self.inference.shares_volatile && is_volatile(&rows.plan) {
+                    rows.plan = self.materialized(rows.plan.clone())?;
                 }
             }
             self.ctes.push(CommonTable { name, rows, references: 0 });
@@ -81,24 +136,28 @@ impl QueryBinder<'_> {
         let rows =
             table.rows.clone().ok_or_else(|| Error::unsupported(format!("WITH query \"{name}\" does not have a RETURNING clause")))?;
         table.references += 1;
-        let mut is_volatile = false;
-        if table.references == 2 {
-            plans::visit_plan(&rows.plan, &mut |part| is_volatile |= part.is_volatile_node());
-        }
-        if is_volatile {
+        if table.references == 2 && is_volatile(&rows.plan) {
+            // A statement with steps is bound again, and computes the query once.
+            self.inference.shares_volatile |= self.steps.is_some();
             return Err(
                 unsupported("a second reference to a WITH query that calls a volatile function").with_hint("Use a temporary table.")
             );
         }
         let items = rows.items();
-        self.project(rows.plan, items, rows.order).map(Some)
+        let mut copy = self.project(rows.plan, items, rows.order)?;
+        copy.columns.iter_mut().zip(&rows.columns).for_each(|(column, original)| column.hidden = original.hidden);
+        Ok(Some(copy))
     }
 
-    fn recursive(&mut self, alias: &ast::TableAlias, query: &ast::Query) -> Result<RowSet> {
+    fn recursive(&mut self, alias: &ast::TableAlias, query: &ast::Query, traversal: &Traversal) -> Result<RowSet> {
         let name = folded(&alias.name);
         let (left, quantifier, right) = match query.body.as_ref() {
             SetExpr::SetOperation { left, op: SetOperator::Union, set_quantifier, right } => (left, *set_quantifier, right),
-            _ => return self.query(query),
+            _ => {
+                return self
+                    .query(query)
+                    .map_err(|e| misplaced(e, &name, "does not have the form non-recursive-term UNION [ALL] recursive-term"));
+            }
         };
         refuse(&[
             (query.order_by.is_some(), "ORDER BY in a recursive query"),
@@ -109,19 +168,24 @@ impl QueryBinder<'_> {
         let visible = self.ctes.len();
         self.nesting += 1;
         self.with(query.with.as_ref())?;
-        let mut first = self.set_expr(left)?;
+        let mut first = self.set_expr(left).map_err(|e| misplaced(e, &name, "must not refer to itself in its non-recursive term"))?;
         first.columns = renamed(first.columns, alias)?;
+        let width = first.columns.len();
+        let first = self.traversed(first, traversal, None)?;
+        let right = &super::traversal::carrying(right, &name, &first.columns[width..])?;
         let work_name = self.fresh(&name).name;
         // Exact numbers have a precision here that PostgreSQL's lack. It is widened until it holds what the recursive term returns.
         let mut types: Vec<DataType> = first.columns.iter().map(|column| column.ty.clone()).collect();
         let (term, references) = loop {
-            let rows = self.work_table(&work_name, &first.columns, &types)?;
+            let mut rows = self.work_table(&work_name, &first.columns, &types)?;
+            rows.columns[width..].iter_mut().for_each(|column| column.hidden = true);
             self.ctes.push(CommonTable { name: name.clone(), rows: Some(rows), references: 0 });
             let term = self.set_expr(right)?;
             let references = self.ctes.pop().map_or(0, |table| table.references);
             if term.columns.len() != types.len() {
                 return Err(Error::user(SqlState::SYNTAX_ERROR, "each UNION query must have the same number of columns"));
             }
+            let term = self.traversed(term, traversal, Some(&first.columns[..width]))?;
             let wider: Vec<DataType> = types.iter().zip(&term.columns).map(|(ty, column)| widened(ty, &column.ty)).collect();
             if std::mem::replace(&mut types, wider) == types {
                 break (term, references);
@@ -131,10 +195,14 @@ impl QueryBinder<'_> {
         self.ctes.truncate(visible);
         match references {
             0 => return self.set_operation(SetOperator::Union, quantifier, first, term),
+            1 if plans::is_ungrouped_aggregate(&term.plan) => {
+                return Err(invalid_recursion("aggregate functions are not allowed in a recursive query's recursive term".into()));
+            }
             1 => {}
             _ => return Err(invalid_recursion(format!("recursive reference to query \"{name}\" must not appear more than once"))),
         }
         let (start, step) = (self.term(first.clone(), &first.columns, &types)?, self.term(term, &first.columns, &types)?);
+        let step = if self.binder.for_view { step } else { Arc::new(nullable(Arc::unwrap_or_clone(step))?) };
         let plan = RecursiveQuery::try_new(work_name, start, step, quantifier != SetQuantifier::All).map_err(from_datafusion)?;
         let columns = first.columns.into_iter().zip(types).map(|(column, ty)| ScopeColumn { ty, ..column }).collect();
         Ok(RowSet { plan: LogicalPlan::RecursiveQuery(plan), columns, order: RowOrder::default() })
@@ -149,7 +217,11 @@ impl QueryBinder<'_> {
     fn work_table(&mut self, name: &str, columns: &[ScopeColumn], types: &[DataType]) -> Result<RowSet> {
         let fields: Vec<Field> = columns.iter().zip(types).map(|(column, ty)| Field::new(&column.column.name, ty.clone(), true)).collect();
         let mut rows = super::from::scan(name, provider_as_source(Arc::new(CteWorkTable::new(name, Arc::new(Schema::new(fields))))))?;
-        rows.columns.iter_mut().zip(columns).for_each(|(column, first)| column.name.clone_from(&first.name));
+        for (column, first) in rows.columns.iter_mut().zip(columns) {
+            // The recursive term may return longer text.
+            let flavor = first.value().declared().map_or(Flavor::Plain, Flavor::Declared);
+            (column.name, column.flavor) = (first.name.clone(), flavor);
+        }
         Ok(rows)
     }
 }

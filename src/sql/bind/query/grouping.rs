@@ -8,7 +8,7 @@ use crate::parse::marks;
 use arrow::datatypes::DataType;
 use datafusion::common::Column;
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
-use datafusion::logical_expr::{Aggregate, Distinct, Expr, GroupingSet, LogicalPlan, bitwise_and, cast, lit};
+use datafusion::logical_expr::{Aggregate, Distinct, Expr, GroupingSet, Limit, LogicalPlan, bitwise_and, cast, lit};
 use eddyline_expr::errors::from_datafusion;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, GroupByExpr};
@@ -79,6 +79,13 @@ impl QueryBinder<'_> {
         if is_distinct {
             sets = BTreeSet::from_iter(sets).into_iter().collect();
         }
+        let level = self.level();
+        let is_repeated =
+            |key: &Typed| key.expr.as_literal().is_some() && level.outputs.iter().filter(|(_, v)| v.expr == key.expr).count() > 1;
+        refuse(&[
+            (sets.len() > 1 && keys.iter().any(is_repeated), "a grouping set over a constant that the select list has twice"),
+            (sets.len() > 1 && level.ranks_column, "a column as the direct argument of a hypothetical-set aggregate with grouping sets"),
+        ])?;
         Ok((aggregates || has_having || !items.is_empty()).then_some(GroupClause { keys, sets }))
     }
 
@@ -244,7 +251,10 @@ impl QueryBinder<'_> {
 
     pub(super) fn distinct(&mut self, plan: LogicalPlan) -> Result<LogicalPlan> {
         let all = ScopeColumn::all(plan.schema());
-        refuse(&[(all.is_empty(), "removing duplicates from rows without columns")])?;
+        if all.is_empty() {
+            refuse(&[(self.binder.for_view, "removing duplicates from rows without columns in a view or sink")])?;
+            return Ok(LogicalPlan::Limit(Limit { skip: None, fetch: Some(Box::new(lit(1i64))), input: Arc::new(plan) }));
+        }
         if !all.iter().any(|column| needs_representative(&column.ty)) {
             return Ok(LogicalPlan::Distinct(Distinct::All(Arc::new(plan))));
         }

@@ -3,6 +3,7 @@
 use super::scope::FromItem;
 use super::{OrderSource, QueryBinder, RowSet, plans, refuse};
 use crate::bind::expr::{Typed, constant};
+use crate::parse::marks;
 use arrow::datatypes::DataType;
 use datafusion::logical_expr::utils::conjunction;
 use datafusion::logical_expr::{Expr, Limit, LogicalPlan, lit};
@@ -25,13 +26,16 @@ impl QueryBinder<'_> {
         let skip = self.row_count(offset, "OFFSET")?.filter(|skip| *skip != lit(0i64));
         let (count, with_ties) = match fetch {
             None => (self.row_count(limit, "LIMIT")?, false),
+            Some(Fetch { with_ties, quantity: Some(ast::Expr::Value(mark)), percent: _ }) if matches!(&mark.value, ast::Value::SingleQuotedString(text) if text == marks::AS_LIMIT) => {
+                (self.row_count(limit, "LIMIT")?, *with_ties)
+            }
             Some(_) if limit.is_some() => return Err(Error::user(SqlState::SYNTAX_ERROR, "multiple LIMIT clauses not allowed")),
             Some(Fetch { with_ties, percent, quantity }) => {
                 refuse(&[(*percent, "FETCH FIRST ... PERCENT")])?;
                 (if quantity.is_some() { self.row_count(quantity.as_ref(), "LIMIT")? } else { Some(lit(1i64)) }, *with_ties)
             }
         };
-        if with_ties && rows.order.source != OrderSource::Clause {
+        if with_ties && !matches!(rows.order.source, OrderSource::Clause | OrderSource::Sorted) {
             return Err(Error::user(SqlState::SYNTAX_ERROR, "WITH TIES cannot be specified without ORDER BY clause"));
         }
         if with_ties || skip.iter().chain(&count).any(|n| plans::has_subquery(n) || n.contains_outer() || n.is_volatile()) {
@@ -40,7 +44,10 @@ impl QueryBinder<'_> {
         if skip.is_some() || count.is_some() {
             // A query reads a function's rows in order, and may stop early.
             let streams = rows.order.source == OrderSource::Function && !self.binder.for_view && !self.inference.correlated;
-            let keys = if streams { Vec::new() } else { self.rely_on(&rows.order) };
+            // Sorting again would undo the sort that `nextval` follows.
+            let is_sorted = matches!(&rows.plan, LogicalPlan::Projection(list) if matches!(*list.input, LogicalPlan::Sort(_)));
+            let keys =
+                if streams || (is_sorted && rows.order.source == OrderSource::Sorted) { Vec::new() } else { self.rely_on(&rows.order) };
             if !keys.is_empty() {
                 rows.order.source = OrderSource::Sorted;
             }
@@ -73,11 +80,18 @@ impl QueryBinder<'_> {
         let (kept, keys) = (plans::columns(&rows.plan), self.rely_on(&rows.order));
         let skip = skip.map(|skip| self.call("coalesce", vec![Typed::new(skip, DataType::Int64), Typed::literal(0i64)])).transpose()?;
         let last = count.map(|count| count + skip.as_ref().map_or(lit(0i64), |skip| skip.expr.clone()));
-        let mut conditions = Vec::new();
+        let (mut conditions, mut ranked) = (Vec::new(), None);
         for (function, bound, is_upper) in [("row_number", skip.map(|skip| skip.expr), false), (function, last, true)] {
             let Some(bound) = bound else { continue };
-            let column = self.fresh(function);
-            rows.plan = plans::ranked(rows.plan, function, Vec::new(), keys.clone(), &column)?;
+            let column = match ranked.take().filter(|_| function == "row_number") {
+                Some(numbered) => numbered,
+                None => {
+                    let column = self.fresh(function);
+                    rows.plan = plans::ranked(rows.plan, function, Vec::new(), keys.clone(), &column)?;
+                    column
+                }
+            };
+            ranked = Some(column.clone());
             let rank = self.convert(Typed::new(Expr::Column(column), DataType::UInt64), &DataType::Int64)?.expr;
             conditions.push(match constant(&bound)? {
                 _ if !is_upper => rank.gt(bound),

@@ -19,6 +19,7 @@ mod select;
 mod set_operations;
 mod statement;
 mod table_functions;
+mod traversal;
 
 pub(super) use from::scan;
 pub(crate) use statement::{Planned, bind_select, bind_text, parse_query};
@@ -51,6 +52,8 @@ pub(crate) struct Inference {
     pub marks_matches: bool,
     /// The order in which a function returns its rows matters.
     pub numbers_rows: bool,
+    /// A WITH query that calls a volatile function is read twice.
+    pub shares_volatile: bool,
 }
 
 /// Binds the queries and expressions of one statement.
@@ -73,7 +76,7 @@ pub(crate) struct QueryBinder<'b> {
 pub(crate) enum OrderSource {
     #[default]
     None,
-    /// A set-returning function. The keys exist only with [`Inference::numbers_rows`].
+    /// A set-returning function or VALUES. The keys exist only with [`Inference::numbers_rows`].
     Function,
     /// ORDER BY in a subquery or view.
     Inherited,
@@ -123,11 +126,11 @@ impl Binder<'_> {
     pub(super) fn infer<T>(&self, bind: impl Fn(&mut QueryBinder<'_>) -> Result<T>) -> Result<(T, Vec<DataType>)> {
         let mut inference = Inference { parameters: self.types.clone(), ..Inference::default() };
         loop {
-            let before = (inference.marks_matches, inference.numbers_rows);
+            let before = (inference.marks_matches, inference.numbers_rows, inference.shares_volatile);
             let bound = bind(&mut QueryBinder::new(self, &mut inference));
             let guessed = std::mem::take(&mut inference.guessed);
             let guessed_right = guessed.iter().all(|at| matches!(inference.parameters[*at], None | Some(DataType::Utf8)));
-            if guessed_right && before == (inference.marks_matches, inference.numbers_rows) {
+            if guessed_right && before == (inference.marks_matches, inference.numbers_rows, inference.shares_volatile) {
                 return Ok((bound?, inference.parameters.into_iter().map(|known| known.unwrap_or(DataType::Utf8)).collect()));
             }
         }
@@ -190,8 +193,13 @@ impl<'b> QueryBinder<'b> {
             SetExpr::Select(select) => self.select(select, &[]),
             SetExpr::Query(query) => self.query(query),
             SetExpr::SetOperation { left, op, set_quantifier, right } => {
-                let (left, right) = (self.set_expr(left)?, self.set_expr(right)?);
-                self.set_operation(*op, *set_quantifier, left, right)
+                let (first, second) = (self.set_expr(left)?, self.set_expr(right)?);
+                self.set_operation(*op, *set_quantifier, first, second).map_err(|e| match right.as_ref() {
+                    SetExpr::Select(select) => {
+                        self.locate(e, select.projection.first().map_or(select.as_ref() as &dyn Spanned, |item| item))
+                    }
+                    other => self.locate(e, other),
+                })
             }
             SetExpr::Values(values) => self.values(values),
             SetExpr::Table(_) => Err(unsupported("TABLE in this position").with_hint("Use SELECT * FROM.")),
@@ -209,7 +217,7 @@ impl<'b> QueryBinder<'b> {
             let Typed { expr, ty, flavor } = self.typed(value)?.into_whole();
             let column = self.fresh(&name);
             computed.push((expr, column.clone()));
-            columns.push(ScopeColumn { name, column, ty, flavor, untyped });
+            columns.push(ScopeColumn { name, column, ty, flavor, untyped, hidden: false });
         }
         for key in &mut order.keys {
             let at = computed.iter().position(|(expr, _)| *expr == key.expr).unwrap_or(computed.len());

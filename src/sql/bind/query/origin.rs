@@ -4,17 +4,28 @@ use arrow::datatypes::{Field, Schema, SchemaRef};
 use datafusion::logical_expr::{Expr, JoinType, LogicalPlan};
 use eddyline_expr::bound::RelationSource;
 use eddyline_protocol::catalog::FIRST_OID;
-use eddyline_protocol::{Catalog, Relation};
+use eddyline_protocol::{Catalog, ColumnDef, Relation};
 use eddyline_types::origin::WireColumn;
 use std::sync::Arc;
 
 /// The columns of a result with what is known of where they come from.
-pub(super) fn told(output: &SchemaRef, plan: &LogicalPlan, catalog: &Catalog) -> SchemaRef {
+pub(super) fn told(output: &SchemaRef, types: &[ColumnDef], plan: &LogicalPlan, catalog: &Catalog) -> SchemaRef {
     let fields = output.fields().iter().enumerate().map(|(position, field)| match of_column(plan, position, catalog) {
-        Some((relation, column)) => Arc::new(from(Field::clone(field), relation, column)),
-        None => field.clone(),
+        Some((relation, column)) => from(Field::clone(field), relation, column),
+        None => Field::clone(field),
     });
-    Arc::new(Schema::new(fields.collect::<Vec<_>>()))
+    Arc::new(Schema::new(fields.zip(types).map(|(field, value)| with_padding(field, value)).collect::<Vec<_>>()))
+}
+
+/// A result is `char(n)`, and so is padded, by the type of its expression: a cast to text leaves no trace in the plan.
+pub(crate) fn with_padding(field: Field, value: &ColumnDef) -> Field {
+    let known = WireColumn::of(&field).unwrap_or(WireColumn { table: 0, column: 0, type_oid: None, modifier: None });
+    let (type_oid, modifier) = match value.text_length().filter(|length| length.blanks_ignored) {
+        Some(length) => (Some(1042), Some(length.chars as i32 + 4)),
+        None if known.type_oid == Some(1042) => (None, None),
+        None => return field,
+    };
+    field.with_metadata(WireColumn { type_oid, modifier, ..known }.to_metadata())
 }
 
 /// A column that is one of a relation.
@@ -24,8 +35,8 @@ pub(crate) fn from(field: Field, relation: &Relation, column: usize) -> Field {
     let origin = WireColumn {
         table: FIRST_OID + relation.id.0,
         column: number,
-        type_oid: definition.length.map(|l| if l.blanks_ignored { 1042 } else { 1043 }),
-        modifier: definition.length.map(|l| l.chars as i32 + 4),
+        type_oid: definition.text_length().map(|l| if l.blanks_ignored { 1042 } else { 1043 }),
+        modifier: definition.text_length().map(|l| l.chars as i32 + 4),
     };
     field.with_metadata(origin.to_metadata())
 }

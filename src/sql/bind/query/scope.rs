@@ -20,11 +20,13 @@ pub(crate) struct ScopeColumn {
     pub flavor: Flavor,
     /// The untyped literal or parameter in a select list. It is text unless a set operation or INSERT gives it a type.
     pub untyped: Option<Box<Typed>>,
+    /// It can be named, but is not part of `*` or of the whole row.
+    pub hidden: bool,
 }
 
 impl ScopeColumn {
     pub fn new(name: &str, column: Column, ty: &DataType) -> Self {
-        ScopeColumn { name: name.to_owned(), column, ty: ty.clone(), flavor: Flavor::Plain, untyped: None }
+        ScopeColumn { name: name.to_owned(), column, ty: ty.clone(), flavor: Flavor::Plain, untyped: None, hidden: false }
     }
 
     /// All columns of a schema under their own names.
@@ -141,6 +143,8 @@ pub(crate) struct QueryLevel {
     pub subqueries: Vec<(ast::Expr, Typed)>,
     /// Column references outside aggregates, for the position of a grouping error.
     pub references: Vec<(Column, Ident)>,
+    /// A hypothetical-set aggregate has a column in its direct arguments.
+    pub ranks_column: bool,
 }
 
 impl QueryLevel {
@@ -171,9 +175,18 @@ impl QueryLevel {
         self.calls.iter().filter(|call| used.contains(&call.column)).try_for_each(|call| call.kind.check(clause))
     }
 
+    pub fn reads_set_function(&self, expr: &Expr) -> bool {
+        self.calls.iter().any(|call| call.kind == CallKind::SetReturning && expr.column_refs().contains(&call.column))
+    }
+
     pub fn take_calls(&mut self, kind: CallKind) -> Vec<HoistedCall> {
         self.calls.extract_if(.., |call| call.kind == kind).collect()
     }
+}
+
+/// What `*` stands for.
+pub(crate) fn shown(columns: &[ScopeColumn]) -> Vec<(String, Typed)> {
+    columns.iter().filter(|column| !column.hidden).map(|column| (column.name.clone(), column.value())).collect()
 }
 
 pub(crate) fn find_column<'c>(columns: &'c [ScopeColumn], name: &str) -> Result<Option<&'c ScopeColumn>> {
@@ -196,6 +209,7 @@ impl QueryBinder<'_> {
             outputs: Vec::new(),
             subqueries: Vec::new(),
             references: Vec::new(),
+            ranks_column: false,
         });
     }
 
@@ -280,6 +294,9 @@ impl QueryBinder<'_> {
     }
 
     fn missing_column(&self, table: Option<&str>, name: &str) -> Error {
+        if matches!(name, "ctid" | "xmin" | "xmax" | "cmin" | "cmax" | "tableoid") && !self.inference.reads_catalog {
+            return super::unsupported(format!("the system column {name}"));
+        }
         let shown = table.map_or(format!("\"{name}\""), |table| format!("{table}.{name}"));
         let error = Error::user(SqlState::UNDEFINED_COLUMN, format!("column {shown} does not exist"));
         let mut tables =
@@ -293,7 +310,7 @@ impl QueryBinder<'_> {
     /// The columns of `table.*`.
     pub fn table_columns(&mut self, path: &[String]) -> Result<Vec<(String, Typed)>> {
         let (depth, table) = self.find_table(path)?.ok_or_else(|| self.missing_table(path))?;
-        table.columns.clone().into_iter().map(|column| Ok((column.name.clone(), self.imported(depth, column.value())?))).collect()
+        shown(&table.columns).into_iter().map(|(name, value)| Ok((name, self.imported(depth, value)?))).collect()
     }
 
     /// A table's row as one value.
@@ -304,12 +321,12 @@ impl QueryBinder<'_> {
             return self.imported(depth, table.columns[0].value());
         }
         self.inference.marks_matches |= table.is_nullable;
-        let row = self.row(table.columns.iter().map(|column| (column.name.clone(), column.value())).collect())?;
+        let row = self.row(shown(&table.columns))?.into_whole();
         let expr = match table.matched {
             Some(matched) => when(Expr::Column(matched).is_not_null(), row.expr, None),
             None => row.expr,
         };
-        self.imported(depth, Typed::new(expr, row.ty))
+        self.imported(depth, Typed { expr, ..row })
     }
 
     /// A column, a function argument, a whole row, or a field of one of them.
@@ -334,6 +351,9 @@ impl QueryBinder<'_> {
         }
         if let Some((depth, argument)) = self.function.as_ref().and_then(|function| function.named(qualifier, name)) {
             return self.imported(depth, argument);
+        }
+        if table.is_some() && matches!(name.as_str(), "to_json" | "to_jsonb" | "row_to_json") {
+            return self.whole_row(qualifier).and_then(|row| self.call(name, vec![row]));
         }
         if let Some((_, table)) = table {
             return Err(self.missing_column(Some(&table.name), name));

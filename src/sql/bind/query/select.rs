@@ -1,6 +1,6 @@
 //! One SELECT. All its expressions are bound against FROM first; the plan is then built in SQL's order of evaluation.
 
-use super::scope::{CallKind, FromItem, HoistedCall, NameScope, find_column};
+use super::scope::{CallKind, FromItem, HoistedCall, NameScope, find_column, shown};
 use super::{OrderSource, QueryBinder, RowOrder, RowSet, plans, refuse, unsupported};
 use crate::bind::expr::{Typed, order_key, sort_key};
 use crate::bind::names::{folded, path};
@@ -8,6 +8,7 @@ use crate::bind::output;
 use crate::parse::{MAX_ITEMS, spread};
 use datafusion::common::tree_node::TreeNode;
 use datafusion::logical_expr::{Expr, LogicalPlan, SortExpr};
+use eddyline_expr::walk::Walk;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, OrderByExpr, Select, SelectItem, SelectItemQualifiedWildcardKind, WildcardAdditionalOptions};
 
@@ -75,7 +76,8 @@ impl QueryBinder<'_> {
         let mut having = self.clause("HAVING", select.having.as_ref())?;
         let mut qualify = self.clause("SELECT", select.qualify.as_ref())?;
         let mut keys = self.order_by(order_by)?;
-        let mut distinct_on = self.distinct_on(select.distinct.as_ref(), &keys)?;
+        let distinct_on = self.distinct_on(select.distinct.as_ref(), &keys);
+        let mut distinct_on = distinct_on.map_err(|e| order_by.first().map_or(e.clone(), |item| self.locate(e, &item.expr)))?;
         if let Some(grouping) = self.group_by(&select.group_by, having.is_some())? {
             let later = items.iter_mut().map(|(_, item)| &mut item.expr).chain(&mut having).chain(&mut qualify);
             let later = later.chain(keys.iter_mut().map(|key| &mut key.expr)).chain(&mut distinct_on).collect();
@@ -83,16 +85,28 @@ impl QueryBinder<'_> {
             order = RowOrder::default();
         }
         plan = plans::filter(self.apply_windows(plan, &order)?, qualify)?;
-        plan = self.apply_set_functions(plan, &mut order)?;
-        self.leave();
+        let is_distinct = select.distinct == Some(ast::Distinct::Distinct);
+        // As in PostgreSQL, set-returning functions and `nextval` run after a sort that does not need them.
+        let is_early = |key: &Expr| key.is_volatile() || self.level().reads_set_function(key);
+        let sorts_first = !keys.is_empty() && !is_distinct && !keys.iter().map(|key| &key.expr).chain(&distinct_on).any(is_early);
+        if !sorts_first {
+            plan = self.apply_set_functions(plan, &mut order)?;
+        }
         if !distinct_on.is_empty() {
             let first = keys.iter().cloned().chain(self.rely_on(&order)).collect();
             plan = plans::first_rows(plan, distinct_on, first, self.fresh("first"))?;
         }
-        let is_distinct = select.distinct == Some(ast::Distinct::Distinct);
         if is_distinct || !keys.is_empty() {
             order = RowOrder { source: if keys.is_empty() { OrderSource::None } else { OrderSource::Clause }, keys };
         }
+        if sorts_first {
+            plan = self.apply_set_functions(plan, &mut order)?;
+            let is_numbering = |part: &Expr| matches!(part, Expr::ScalarFunction(call) if call.name() == "nextval");
+            if items.iter().any(|(_, item)| item.expr.has(is_numbering)) && !order.keys.iter().any(|key| plans::has_subquery(&key.expr)) {
+                (plan, order.source) = (plans::sort(plan, order.keys.clone()), OrderSource::Sorted);
+            }
+        }
+        self.leave();
         let mut rows = self.project(plan, items, order)?;
         if is_distinct {
             rows.plan = self.distinct(rows.plan)?;
@@ -127,9 +141,7 @@ impl QueryBinder<'_> {
             SelectItem::Wildcard(_) if self.level().scope.tables.is_empty() => {
                 Err(Error::user(SqlState::SYNTAX_ERROR, "SELECT * with no tables specified is not valid"))
             }
-            SelectItem::Wildcard(options) => {
-                check_wildcard(options).map(|()| self.level().scope.columns.iter().map(|c| (c.name.clone(), c.value())).collect())
-            }
+            SelectItem::Wildcard(options) => check_wildcard(options).map(|()| shown(&self.level().scope.columns)),
             SelectItem::QualifiedWildcard(kind, options) => match check_wildcard(options).map(|()| kind)? {
                 SelectItemQualifiedWildcardKind::ObjectName(table) => self.table_columns(&path(table)?),
                 SelectItemQualifiedWildcardKind::Expr(row) => self.expr(row).and_then(|row| self.fields(row)),
@@ -228,7 +240,10 @@ impl QueryBinder<'_> {
         if order.source == OrderSource::None && plans::has_at_most_one_row(&plan) {
             order.source = OrderSource::Function;
         }
-        if order.source == OrderSource::Inherited || (order.source == OrderSource::Function && self.inference.numbers_rows) {
+        let is_needed = order.source != OrderSource::None && (order.source != OrderSource::Function || self.inference.numbers_rows);
+        // Nested calls do not run in lockstep, and volatile ones would be evaluated again for their length.
+        let level = self.level();
+        if is_needed && !level.calls.iter().any(|call| call.expr.is_volatile() || level.reads_set_function(&call.expr)) {
             order.keys.push(self.ordinality()?.expr.sort(true, false));
         }
         expand(plan, self.level().take_calls(CallKind::SetReturning))

@@ -1,7 +1,7 @@
 //! UNION, INTERSECT, EXCEPT and VALUES: rows from several places with one type per column.
 
 use super::scope::{FromItem, ScopeColumn, find_column};
-use super::{QueryBinder, RowOrder, RowSet, plans};
+use super::{OrderSource, QueryBinder, RowOrder, RowSet, plans};
 use crate::bind::expr::{Typed, equality_key};
 use arrow::datatypes::{Field, Schema};
 use datafusion::common::{DFSchema, JoinType};
@@ -27,7 +27,7 @@ fn paired(op: SetOperator, by_name: bool, left: &[ScopeColumn], right: &[ScopeCo
 }
 
 impl QueryBinder<'_> {
-    pub(super) fn set_operation(&mut self, op: SetOperator, quantifier: SetQuantifier, left: RowSet, right: RowSet) -> Result<RowSet> {
+    pub fn set_operation(&mut self, op: SetOperator, quantifier: SetQuantifier, left: RowSet, right: RowSet) -> Result<RowSet> {
         let (is_all, by_name) = match quantifier {
             SetQuantifier::None | SetQuantifier::Distinct => (false, false),
             SetQuantifier::All => (true, false),
@@ -43,7 +43,7 @@ impl QueryBinder<'_> {
             let column = expr.try_as_col().cloned().unwrap_or_else(|| self.fresh(&name));
             firsts.push(if expr.try_as_col().is_some() { expr } else { expr.alias(&column.name) });
             seconds.push(second.expr.alias(if op == SetOperator::Union { column.name.clone() } else { self.fresh(&name).name }));
-            columns.push(ScopeColumn { name, column, ty, flavor, untyped });
+            columns.push(ScopeColumn { name, column, ty, flavor, untyped, hidden: false });
         }
         let (left, right) = (plans::project(left.plan, firsts)?, plans::project(right.plan, seconds)?);
         let plan = match op {
@@ -74,8 +74,15 @@ impl QueryBinder<'_> {
         self.enter(&FromItem::one_row(), "VALUES");
         let columns = self.cells(values, &|binder, _, cell| binder.expr(cell))?;
         self.leave();
-        let columns = columns.into_iter().map(|cells| self.unify("VALUES", cells)).collect::<Result<_>>()?;
-        self.values_of(columns)
+        let mut columns: Vec<_> = columns.into_iter().map(|cells| self.unify("VALUES", cells)).collect::<Result<_>>()?;
+        if values.rows.len() < 2 {
+            return self.values_of(columns);
+        }
+        let is_numbered = self.inference.numbers_rows;
+        columns.extend(is_numbered.then(|| (0..values.rows.len() as i64).map(Typed::literal).collect()));
+        let mut rows = self.values_of(columns)?;
+        let keys = rows.columns.pop_if(|_| is_numbered).map(|number| number.value().expr.sort(true, false)).into_iter().collect();
+        Ok(RowSet { order: RowOrder { keys, source: OrderSource::Function }, ..rows })
     }
 
     /// Binds the cells of VALUES, and returns them by column.
@@ -99,7 +106,10 @@ impl QueryBinder<'_> {
         let mut columns = Vec::new();
         for (at, cells) in cells.into_iter().enumerate() {
             let name = format!("column{}", at + 1);
-            columns.push(ScopeColumn { flavor: cells[0].flavor.clone(), ..ScopeColumn::new(&name, self.fresh(&name), &cells[0].ty) });
+            columns.push(ScopeColumn {
+                flavor: cells[0].clone().into_whole().flavor,
+                ..ScopeColumn::new(&name, self.fresh(&name), &cells[0].ty)
+            });
             rows.iter_mut().zip(cells).for_each(|(row, cell)| row.push(cell.expr));
         }
         let plan = if rows.len() == 1 || rows.iter().flatten().any(plans::has_subquery) {

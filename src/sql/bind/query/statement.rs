@@ -9,6 +9,7 @@ use arrow::datatypes::{DataType, Field, Schema};
 use datafusion::logical_expr::LogicalPlan;
 use eddyline_expr::bound::BoundQuery;
 use eddyline_expr::errors::from_datafusion;
+use eddyline_protocol::Catalog;
 use eddyline_types::{Error, Result};
 use sqlparser::ast::{self, Query, SetExpr, Statement};
 use std::sync::Arc;
@@ -30,6 +31,11 @@ impl Planned {
     pub fn output(&self) -> Arc<Schema> {
         let fields = self.plan.schema().fields().iter().zip(&self.names);
         Arc::new(Schema::new(fields.map(|(f, name)| Field::new(name, f.data_type().clone(), f.is_nullable())).collect::<Vec<_>>()))
+    }
+
+    /// As the result of a statement.
+    pub fn returned(self, catalog: &Catalog) -> BoundQuery {
+        BoundQuery { output: origin::told(&self.output(), &self.types, &self.plan, catalog), plan: self.plan }
     }
 
     pub fn bound(self) -> BoundQuery {
@@ -82,8 +88,7 @@ pub(crate) fn bind_select(binder: &Binder<'_>, query: &Query) -> Result<SelectQu
     let locking = if query.locks.is_empty() { None } else { Some(locking(binder, query, &parameters)?) };
     let lookup = lookup::recognise(&planned.plan, binder.context.catalog);
     let reads = binder.reads.borrow().iter().copied().collect();
-    let mut query = planned.bound();
-    query.output = origin::told(&query.output, &query.plan, binder.context.catalog);
+    let query = planned.returned(binder.context.catalog);
     Ok(SelectQuery { query, parameters, lookup, reads, tag: "SELECT", locking })
 }
 

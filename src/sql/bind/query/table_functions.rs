@@ -61,7 +61,7 @@ impl QueryBinder<'_> {
             rows.columns[0].name = alias.as_ref().filter(|_| !is_json_value).map_or("value".into(), |alias| folded(&alias.name));
         }
         let mut item = FromItem::named(rows, if name == marks::ROWS_FROM { "" } else { &name });
-        item.scope.tables[0].is_scalar = is_scalar;
+        item.scope.tables[0].is_scalar = is_scalar && !numbered;
         item.aliased(alias.as_ref())
     }
 
@@ -123,7 +123,8 @@ impl QueryBinder<'_> {
         if name != "generate_series" {
             return self.scan_function(&function, &args).map(Some);
         }
-        if !types.iter().all(DataType::is_integer) || args.get(2) == Some(&lit(0i64)) || !(1..=3).contains(&args.len()) {
+        let has_null = args.iter().any(|arg| arg.as_literal().is_some_and(|value| value.is_null()));
+        if has_null || !types.iter().all(DataType::is_integer) || args.get(2) == Some(&lit(0i64)) || !(1..=3).contains(&args.len()) {
             return Ok(None);
         }
         let rows = self.scan_function(&function, &args)?;
