@@ -14,7 +14,13 @@ use sqlparser::ast::{self, Fetch, LimitClause};
 use std::sync::Arc;
 
 impl QueryBinder<'_> {
-    pub(super) fn limit(&mut self, mut rows: RowSet, clause: Option<&LimitClause>, fetch: Option<&Fetch>) -> Result<RowSet> {
+    pub(super) fn limit(
+        &mut self,
+        mut rows: RowSet,
+        has_order_by: bool,
+        clause: Option<&LimitClause>,
+        fetch: Option<&Fetch>,
+    ) -> Result<RowSet> {
         let (limit, offset) = match clause {
             None => (None, None),
             Some(LimitClause::LimitOffset { limit, offset, limit_by }) => {
@@ -35,7 +41,7 @@ impl QueryBinder<'_> {
                 (if quantity.is_some() { self.row_count(quantity.as_ref(), "LIMIT")? } else { Some(lit(1i64)) }, *with_ties)
             }
         };
-        if with_ties && !matches!(rows.order.source, OrderSource::Clause | OrderSource::Sorted) {
+        if with_ties && !has_order_by && rows.order.source != OrderSource::Clause {
             return Err(Error::user(SqlState::SYNTAX_ERROR, "WITH TIES cannot be specified without ORDER BY clause"));
         }
         if with_ties || skip.iter().chain(&count).any(|n| plans::has_subquery(n) || n.contains_outer() || n.is_volatile()) {

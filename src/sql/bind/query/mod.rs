@@ -182,7 +182,7 @@ impl<'b> QueryBinder<'b> {
                 self.order_result(rows, order_by)?
             }
         };
-        let rows = self.limit(rows, limit_clause.as_ref(), fetch.as_ref())?;
+        let rows = self.limit(rows, !order_by.is_empty(), limit_clause.as_ref(), fetch.as_ref())?;
         self.nesting -= 1;
         self.ctes.truncate(visible);
         Ok(rows)

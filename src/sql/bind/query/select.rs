@@ -107,6 +107,10 @@ impl QueryBinder<'_> {
             }
         }
         self.leave();
+        // In a view this ORDER BY chooses the rows, so it gets no notice about having no effect.
+        if self.binder.for_view && matches!(select.distinct, Some(ast::Distinct::On(_))) && order.source == OrderSource::Clause {
+            order.source = OrderSource::Inherited;
+        }
         let mut rows = self.project(plan, items, order)?;
         if is_distinct {
             rows.plan = self.distinct(rows.plan)?;
