@@ -25,6 +25,7 @@ async fn functions_of_users() {
     assert_eq!(rows(&client, "SELECT id, below(a) FROM t WHERE id IN (1, 4, 6) ORDER BY id").await, [["1", "0"], ["4", "3"], ["6", "0"]]);
     assert_eq!(rows(&client, "SELECT first_name(2), first_name(id + 1) FROM t WHERE id = 3").await, [["s2", "s4"]]);
     assert_eq!(value(&client, "SELECT first_name(100)").await, "NULL");
+    assert_eq!(rows(&client, "SELECT rows_from(4) ORDER BY 1 LIMIT 1").await, [["(4,s4)"]]);
     assert_eq!(rows(&client, "SELECT * FROM rows_from(4) AS r WHERE name IS NOT NULL ORDER BY n").await, [["4", "s4"], ["5", "s5"]]);
     assert_eq!(rows(&client, "SELECT t.id, u FROM t, up_to(t.id) AS u WHERE t.id = 2 ORDER BY u").await, [["2", "1"], ["2", "2"]]);
     assert_eq!(value(&client, "SELECT twice(x => 4)").await, "8");
@@ -53,7 +54,6 @@ async fn functions_of_users() {
         ("CREATE FUNCTION bad() RETURNS int LANGUAGE SQL AS 'DELETE FROM t'", "42P13"),
         ("CREATE FUNCTION bad() RETURNS int LANGUAGE plpgsql AS 'BEGIN END'", "0A000"),
         ("SELECT twice(1, 2)", "42883"),
-        ("SELECT rows_from(1)", "0A000"),
         ("DROP FUNCTION twice", "2BP01"),
         ("DROP FUNCTION twice(text)", "42883"),
         ("DROP TABLE t", "2BP01"),

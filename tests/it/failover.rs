@@ -132,6 +132,7 @@ async fn nodes_are_upgraded_one_after_the_other() {
         run(&client, "ALTER SYSTEM BACKUP").await;
         let objects = eddyline_objects::Objects::open(&dir.path().join("store").display().to_string()).expect("the store");
         let state = eddyline_store::backup::read(&objects, "latest").await.expect("the backup").state;
-        assert_eq!(state[0], eddyline_protocol::codec::VERSION, "the new codec version is enabled");
+        let state: eddyline_raft_meta::state::MetaState = eddyline_protocol::codec::decode(&state).expect("the meta state");
+        assert_eq!(state.codec, eddyline_protocol::codec::VERSION, "the new codec version is enabled");
     }
 }

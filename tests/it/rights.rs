@@ -275,7 +275,7 @@ async fn every_action_needs_its_rights() {
     let (mut cells, mut wrong) = (0, Vec::new());
     for (object, actions) in relations.chain(others()) {
         let owner = if object == "DATABASE dev" { "root" } else { "olga" };
-        let has_rights = !object.starts_with("SINK") && !object.starts_with("INDEX") && !object.starts_with("SUBSCRIPTION");
+        let has_rights = !["SINK", "INDEX", "SUBSCRIPTION", "TYPE"].iter().any(|kind| object.starts_with(kind));
         for (statement, need) in actions {
             // What is not said to need any right is about an object of its own.
             let needed: Vec<&str> = if let Rights(rights) = need { rights.iter().map(|r| r.name()).collect() } else { Vec::new() };

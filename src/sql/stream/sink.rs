@@ -20,11 +20,13 @@ pub(crate) struct Target<'a> {
     /// New versions of rows are as good as new rows.
     force_append_only: bool,
     visible: usize,
+    /// The fields of a message. The plan's columns have other names.
+    names: &'a [String],
 }
 
 impl<'a> Target<'a> {
     /// Reads the options of a sink whose query has columns of these names.
-    pub(crate) fn of(spec: &'a ConnectorSpec, names: &[String]) -> Result<Self> {
+    pub(crate) fn of(spec: &'a ConnectorSpec, names: &'a [String]) -> Result<Self> {
         let option = |name: &str| spec.encode_options.get(name).or_else(|| spec.options.get(name));
         let mut key = Vec::new();
         for name in option("primary_key").iter().flat_map(|k| k.split(',')).map(str::trim).filter(|n| !n.is_empty()) {
@@ -37,7 +39,7 @@ impl<'a> Target<'a> {
             }
         }
         let force_append_only = option("force_append_only").is_some_and(|v| v.eq_ignore_ascii_case("true"));
-        Ok(Target { spec, key, force_append_only, visible: names.len() })
+        Ok(Target { spec, key, force_append_only, visible: names.len(), names })
     }
 
     fn is_plain(&self) -> bool {
@@ -112,6 +114,7 @@ impl<'a> Target<'a> {
         if tree.dist != Dist::Single {
             tree = tree.exchange(Vec::new());
         }
+        tree.schema.iter_mut().zip(self.names).for_each(|(field, name)| field.set_name(name));
         let mut open = builder.open(&tree)?;
         let changes = SinkLog::change_fields(&Schema::new(tree.schema.clone()));
         let log = SinkLog {

@@ -81,9 +81,9 @@ const CASES: &[(&str, &str, &str, &str)] = &[
     ),
     (
         "CREATE MATERIALIZED VIEW v AS WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT min(i) + 1 FROM n) SELECT i FROM n",
-        "0A000",
-        "a recursive query whose result \"n\" is aggregated in its own recursive term in a materialized view or sink is not supported",
-        "",
+        "42P19",
+        "aggregate functions are not allowed in a recursive query's recursive term",
+        "n(i)",
     ),
     (
         "CREATE MATERIALIZED VIEW v AS SELECT now() AS t, id FROM users",

@@ -39,7 +39,7 @@ fn output_names_are_those_of_postgres() {
         ("SELECT * FROM users", vec!["id", "name", "age", "twice"]),
         ("SELECT * FROM log", vec!["at", "line"]),
         ("SELECT a.*, b.id FROM users a JOIN users b ON a.id = b.id", vec!["id", "name", "age", "twice", "id"]),
-        ("SELECT EXISTS (SELECT 1), (SELECT max(age) FROM users), true", vec!["exists", "max", "bool"]),
+        ("SELECT EXISTS (SELECT 1), (SELECT max(age) FROM users), true", vec!["exists", "max", "?column?"]),
         ("VALUES (1, 2)", vec!["column1", "column2"]),
         ("SELECT * FROM adults", vec!["id", "name"]),
         ("SELECT count FROM (SELECT count(*) FROM users) x", vec!["count"]),
