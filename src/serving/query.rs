@@ -305,8 +305,25 @@ pub fn bind_parameters(plan: LogicalPlan, parameters: &[ArrayRef]) -> Result<Log
     if parameters.is_empty() {
         return Ok(plan);
     }
+    // DataFusion's own substitution infers types again, and renames the columns of VALUES.
     let values = ParamValues::from(scalars(parameters)?);
-    plan.replace_params_with_values(&values).map_err(from_datafusion)
+    let bound = |part: Expr| match &part {
+        Expr::Placeholder(parameter) => {
+            Ok(Transformed::yes(Expr::Literal(values.get_placeholders_with_values(&parameter.id)?.into_inner().0, None)))
+        }
+        _ => Ok(Transformed::no(part)),
+    };
+    let plan = plan.map_all_up(|node| {
+        let names = NamePreserver::new(&node);
+        node.map_own(|expr| {
+            if !expr.has(|part| matches!(part, Expr::Placeholder(_))) {
+                return Ok(Transformed::no(expr));
+            }
+            let name = names.save(&expr);
+            Ok(expr.map_up(bound)?.update_data(|expr| name.restore(expr)))
+        })
+    });
+    Ok(plan.map_err(from_datafusion)?.data)
 }
 
 /// Replaces the relations of a plan by scans at the point's epochs, or at those that the query names, in subqueries too.

@@ -177,6 +177,34 @@ async fn statements_give_the_answers_of_postgres() {
     assert!(failures.is_empty(), "{} cases:\n{}", failures.len(), failures.join("\n"));
 }
 
+/// Binding a parameter must change neither names, types nor nullability in a plan.
+#[tokio::test]
+async fn parameters_give_the_answers_of_constants() {
+    let (_server, client, _dir) = with_tables().await;
+    for sql in [
+        "INSERT INTO dept (id, name) VALUES ($1 + 10, $2), ($1 + 20, $2) RETURNING id, name",
+        "SELECT * FROM (VALUES ($1, $2), (5, 'b')) a, (VALUES (1), ($1)) b",
+        "SELECT ((SELECT $1) INTERSECT SELECT 3), (SELECT CASE WHEN true THEN $2 END FROM dept WHERE id < 0)",
+        "SELECT round(1234.567, -$1), concat(coalesce(code, $2)) FROM dept",
+        "SELECT $2 AS k, count(*) + $1 FROM emp GROUP BY ROLLUP (k)",
+        "WITH RECURSIVE t AS (SELECT oid, $1 AS n FROM pg_type WHERE typname = 'int4' UNION ALL SELECT oid, n - 1 FROM t WHERE n > 0) SELECT n, $2 FROM t",
+    ] {
+        let run_as = async |text: &str| {
+            run(&client, "BEGIN").await;
+            let messages = client.simple_query(text).await.unwrap_or_else(|error| panic!("{text}: {}", tell(&error)));
+            run(&client, "ROLLBACK").await;
+            let cells = |row: &tokio_postgres::SimpleQueryRow| (0..row.len()).map(|at| cell(row.get(at), "")).collect::<Vec<_>>();
+            let mut rows: Vec<_> =
+                messages.iter().filter_map(|m| if let SimpleQueryMessage::Row(row) = m { Some(cells(row)) } else { None }).collect();
+            rows.sort();
+            rows
+        };
+        run(&client, &format!("DEALLOCATE ALL; PREPARE p (int, text) AS {sql}")).await;
+        let constants = sql.replace("$1", "2").replace("$2", "'unknown'");
+        assert_eq!(run_as("EXECUTE p (2, 'unknown')").await, run_as(&constants).await, "{sql}");
+    }
+}
+
 #[tokio::test]
 async fn no_optimizer_rule_changes_an_answer() {
     let (_server, client, _dir) = with_tables().await;

@@ -113,8 +113,12 @@ impl QueryBinder<'_> {
     }
 
     /// With a constant number of digits the result has that scale, so that it prints trailing zeros.
-    fn rounded(&mut self, name: &str, value: Typed, digits: Typed) -> Result<Typed> {
+    fn rounded(&mut self, name: &str, mut value: Typed, digits: Typed) -> Result<Typed> {
         let scale = digits.integer();
+        if digits.expr.as_literal().is_none() && (value.ty.is_decimal() || value.ty.is_integer()) {
+            // The result type of any other number would change when a parameter becomes a constant.
+            value = self.convert(value, &NUMERIC)?;
+        }
         let result = self.registered(name, vec![value, digits])?;
         match scale {
             Some(scale @ 1..38) if result.ty == NUMERIC => self.convert(result, &DataType::Decimal256(76, scale as i8)),

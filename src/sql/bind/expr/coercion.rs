@@ -29,6 +29,11 @@ fn is_padded(column: &ColumnDef) -> bool {
     matches!(Flavor::of(column), Flavor::Char(_)) || column.declared.as_ref().is_some_and(|row| row.fields.iter().any(is_padded))
 }
 
+fn may_differ_in_length(value: &Typed, length: u32) -> bool {
+    let is_other = |text: &str| value.is_untyped() && text.chars().count() != length as usize;
+    matches!(value.expr, Expr::Placeholder(_)) || value.text().is_some_and(is_other)
+}
+
 fn plain_cast(value: Typed, to: &DataType) -> Result<Typed> {
     Ok(Typed::new(casts::cast(value.expr, &value.ty, to).map_err(from_datafusion)?, to.clone()))
 }
@@ -175,15 +180,7 @@ impl QueryBinder<'_> {
             |value: &Typed| if let Flavor::Row(_) = value.flavor { value.clone().into_whole().flavor } else { value.flavor.clone() };
         let flavor = match known.map(whole).reduce(shared).unwrap_or(Flavor::Plain) {
             // A string of another length is neither padded nor cut.
-            Flavor::Char(length)
-                if values
-                    .iter()
-                    .filter(|value| value.is_untyped())
-                    .filter_map(Typed::text)
-                    .any(|text| text.chars().count() != length as usize) =>
-            {
-                Flavor::Char(0)
-            }
+            Flavor::Char(length) if values.iter().any(|value| may_differ_in_length(value, length)) => Flavor::Char(0),
             other => other,
         };
         let one = |value: Typed| {

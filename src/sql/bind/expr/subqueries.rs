@@ -63,8 +63,8 @@ impl QueryBinder<'_> {
             return Ok(value);
         }
         let (value, plan) = (only_column(&rows)?, rows.into_plan()?);
-        // DataFusion would take it for NOT NULL, although it is NULL without a row.
-        let looks_not_null = !plan.schema().field(0).is_nullable() && !plans::is_ungrouped_aggregate(&plan);
+        // DataFusion would take it for NOT NULL, although it is NULL without a row. A column can also become so by constant folding.
+        let looks_not_null = !(plan.schema().field(0).is_nullable() && self.binder.for_view) && !plans::is_ungrouped_aggregate(&plan);
         let expr = Expr::ScalarSubquery(self.subquery(plan));
         Ok(Typed { expr: if looks_not_null { opaque(expr) } else { expr }, ..value })
     }

@@ -70,11 +70,12 @@ fn by_dependency(items: &[ast::Cte]) -> Vec<(&ast::Cte, bool)> {
     sorted
 }
 
-/// The batch engine fails if a column of the recursive term is nullable in the physical plan only.
-fn nullable(term: LogicalPlan) -> Result<LogicalPlan> {
+/// The batch engine fails if the terms' fields differ in metadata, or if one is nullable in the physical plan only.
+fn with_plain_fields(term: Arc<LogicalPlan>) -> Result<Arc<LogicalPlan>> {
+    let is_plain = |field: &Field| field.is_nullable() && field.metadata().is_empty();
     let columns = plans::columns(&term).into_iter().zip(term.schema().fields());
-    let exprs = columns.map(|(value, field)| if field.is_nullable() { value } else { opaque(value).alias(field.name()) }).collect();
-    plans::project(term, exprs)
+    let exprs = columns.map(|(value, field)| if is_plain(field) { value } else { opaque(value).alias(field.name()) }).collect();
+    plans::project(Arc::unwrap_or_clone(term), exprs).map(Arc::new)
 }
 
 fn is_volatile(plan: &LogicalPlan) -> bool {
@@ -202,7 +203,7 @@ impl QueryBinder<'_> {
             _ => return Err(invalid_recursion(format!("recursive reference to query \"{name}\" must not appear more than once"))),
         }
         let (start, step) = (self.term(first.clone(), &first.columns, &types)?, self.term(term, &first.columns, &types)?);
-        let step = if self.binder.for_view { step } else { Arc::new(nullable(Arc::unwrap_or_clone(step))?) };
+        let (start, step) = if self.binder.for_view { (start, step) } else { (with_plain_fields(start)?, with_plain_fields(step)?) };
         let plan = RecursiveQuery::try_new(work_name, start, step, quantifier != SetQuantifier::All).map_err(from_datafusion)?;
         let columns = first.columns.into_iter().zip(types).map(|(column, ty)| ScopeColumn { ty, ..column }).collect();
         Ok(RowSet { plan: LogicalPlan::RecursiveQuery(plan), columns, order: RowOrder::default() })

@@ -44,8 +44,10 @@ fn needs_representative(ty: &DataType) -> bool {
 fn over_keys(expr: Expr, keys: &[Typed], columns: &[Column]) -> Result<Expr> {
     let mut is_root = true;
     let replaced = expr.transform_down(|part| {
-        let is_candidate = std::mem::take(&mut is_root) || !matches!(part, Expr::Literal(..));
-        Ok(match keys.iter().position(|key| is_candidate && key.expr == part) {
+        let is_candidate = std::mem::take(&mut is_root) || !matches!(part, Expr::Literal(..) | Expr::Placeholder(_));
+        // A parameter in the select list gets its type only after the key did.
+        let is_same = |key: &Expr| *key == part || matches!((key, &part), (Expr::Placeholder(a), Expr::Placeholder(b)) if a.id == b.id);
+        Ok(match keys.iter().position(|key| is_candidate && is_same(&key.expr)) {
             Some(at) => Transformed::new(Expr::Column(columns[at].clone()), true, TreeNodeRecursion::Jump),
             None => Transformed::no(part),
         })
