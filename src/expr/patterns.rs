@@ -26,7 +26,7 @@ fn with_backslashes(pattern: &str, escape: &str) -> OurResult<String> {
     let mut letters = escape.chars();
     let mark = letters.next();
     if letters.next().is_some() {
-        return Err(Error::user(SqlState("22019"), "invalid escape string").with_hint("Escape string must be empty or one character."));
+        return Err(Error::user(SqlState("22025"), "invalid escape string").with_hint("Escape string must be empty or one character."));
     }
     let mut out = String::with_capacity(pattern.len() + 4);
     let mut rest = pattern.chars();
@@ -83,6 +83,6 @@ mod tests {
             assert_eq!(with_backslashes(pattern, escape).unwrap(), expected);
         }
         assert_eq!(with_backslashes("a!", "!").unwrap_err().sqlstate().0, "22025");
-        assert_eq!(with_backslashes("a", "!!").unwrap_err().sqlstate().0, "22019");
+        assert_eq!(with_backslashes("a", "!!").unwrap_err().sqlstate().0, "22025");
     }
 }

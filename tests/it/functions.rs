@@ -18,10 +18,13 @@ const CALLS: usize = 40;
 const OURS: [&str; 6] = ["random", "gen_random_uuid", "similar_to", "overlaps", "position", "row_to_json"];
 
 /// What differs on purpose; docs/functions.md says why.
-const KNOWN: [&str; 18] = [
+const KNOWN: [&str; 20] = [
     // This PostgreSQL's library is a digit off.
     "cbrt(27",
     "cbrt(-27",
+    // PostgreSQL prints 10.00e+10, and overflows when it negates the smallest bigint.
+    "99999999999.99, '9.99EEEE'",
+    "::inet - (-9223372036854775808)",
     // NUMERIC has 38 digits before the point, and no NaN; intervals have nanoseconds.
     "exp(100.0)",
     "power(100.0, 100.0)",
@@ -44,8 +47,9 @@ const KNOWN: [&str; 18] = [
 ];
 
 /// `to_number` skips other letters; a REAL shows all places of its template. TIME beside TIME or INTERVAL is another error, or compared otherwise than by
-/// IS DISTINCT FROM.
-const KNOWN_SIGNATURES: [&str; 5] = [
+/// IS DISTINCT FROM. In PostgreSQL the form of `normalize` is a keyword.
+const KNOWN_SIGNATURES: [&str; 6] = [
+    "normalize(text, text) -> text",
     "to_number(text, text) -> numeric",
     "to_char(float4, text) -> text",
     "time + time",
@@ -319,7 +323,7 @@ fn is_of_range(call: &str, ours: &str, theirs: &str) -> bool {
         "ERROR 22007" => is_span && !theirs.starts_with("ERROR") && (call.contains('*') || call.contains("make_interval")),
         "Infinity" | "-Infinity" => theirs == "ERROR 22003",
         // A text beside a DATE may be an interval here.
-        _ => call.contains("+ date") && theirs == "ERROR 22007",
+        _ => (call.contains("+ date") || (call.starts_with("date ") && call.contains(" + '"))) && theirs == "ERROR 22007",
     }
 }
 

@@ -209,7 +209,7 @@ fn similar(pattern: &str, escape: &str) -> Result<String> {
     let mut letters = escape.chars();
     let mark = letters.next();
     if letters.next().is_some() {
-        return Err(Error::user(SqlState("22019"), "invalid escape string").with_hint("Escape string must be empty or one character."));
+        return Err(Error::user(SqlState("22025"), "invalid escape string").with_hint("Escape string must be empty or one character."));
     }
     let mut out = String::from("^(?:");
     let mut chars = pattern.chars();

@@ -183,7 +183,9 @@ impl<'t> DateTimeFields<'t> {
             ([day, year], Some(month)) => (year, month, day),
             _ => return Err(Rejection::Syntax),
         };
-        days_from_civil(self.year(year)?, month as u32, number(day)? as u32).ok_or(Rejection::Range)
+        days_from_civil(self.year(year)?, month as u32, number(day)? as u32)
+            .filter(|days| *days >= -JULIAN_UNIX_EPOCH)
+            .ok_or(Rejection::Range)
     }
 
     fn time(&self) -> Scan<i64> {

@@ -53,6 +53,9 @@ pub(super) enum Accessor {
 }
 
 pub(super) fn parse(text: &str) -> Result<JsonPath> {
+    if text.trim().is_empty() {
+        return Err(Error::user(SqlState::INVALID_TEXT, format!("invalid input syntax for type jsonpath: \"{text}\"")));
+    }
     let mut parser = PathParser { rest: text, terms: 0 };
     let lax = parser.eat("lax") || !parser.eat("strict");
     let root = parser.binary(0)?;
