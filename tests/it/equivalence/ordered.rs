@@ -187,6 +187,8 @@ impl Generator {
             let distinct = if self.chance(30) { "DISTINCT " } else { "" };
             let (call, of) = match self.below(12) {
                 0 => (format!("string_agg(({shown})::text, ',' ORDER BY {order})"), Some(Type::Text)),
+                // PostgreSQL collects only arrays of one length.
+                1 if of_any == Type::Array => (format!("array_agg({number} ORDER BY {order})"), None),
                 1 => (format!("array_agg({any} ORDER BY {order})"), None),
                 2 => (format!("array_agg(DISTINCT {number})"), None),
                 3 => (format!("percentile_cont(0.5) WITHIN GROUP (ORDER BY {number})"), Some(Type::Float)),
