@@ -84,8 +84,8 @@ impl OptimizerRule for Guarded {
             ("optimize_projections", plan) if plan.has(groups_dependent_columns) => {
                 self.0.rewrite(plan.map_up(without_dependencies)?.data, config)
             }
-            // It would move a call that two adjacent window nodes share into a projection.
-            ("common_sub_expression_eliminate", plan) if plan.has(is_stacked_window) => Ok(Transformed::no(plan)),
+            // It would move a window call that occurs twice into a projection.
+            ("common_sub_expression_eliminate", plan) if plan.has(may_repeat_window_call) => Ok(Transformed::no(plan)),
             ("simplify_expressions", plan) => {
                 let Transformed { data, transformed: is_shielded, .. } = with_expressions(plan, shielded)?;
                 let simplified = self.0.rewrite(data, config)?;
@@ -105,8 +105,10 @@ fn filters_total(plan: &LogicalPlan) -> bool {
     }
 }
 
-fn is_stacked_window(plan: &LogicalPlan) -> bool {
-    matches!(plan, LogicalPlan::Window(window) if matches!(*window.input, LogicalPlan::Window(_)))
+fn may_repeat_window_call(plan: &LogicalPlan) -> bool {
+    let LogicalPlan::Window(window) = plan else { return false };
+    let calls: Vec<Expr> = window.window_expr.iter().map(|call| call.clone().unalias_nested().data).collect();
+    matches!(*window.input, LogicalPlan::Window(_)) || (1..calls.len()).any(|at| calls[..at].contains(&calls[at]))
 }
 
 fn columns(plan: &LogicalPlan) -> Vec<Expr> {
