@@ -118,6 +118,7 @@ fn views_follow_and_survive_a_restart() {
     super::runtime().block_on(async {
         let budget = Budget { rows: 64, bytes: 1 << 20 };
         let mut node = Node::start(harness::repeating(2000, 3), budget, 4, all_jobs(2)).await;
+        let mut read_before_restart = 0;
         for round in 0..6i64 {
             let writer = node.worker.clone();
             let rows: Vec<(i64, i64)> = (0..17).map(|k| (k, k % 3 + round)).collect();
@@ -131,6 +132,7 @@ fn views_follow_and_survive_a_restart() {
             let source = read(&node.store, SOURCE_ROWS, node.last).await;
             assert_eq!(read(&node.store, JOIN_ROWS, node.last).await, join_view(&table, &source));
             if round == 3 {
+                read_before_restart = read_offsets(&node.store, node.last).await.values().sum::<u64>();
                 node.worker.reset(node.ids()).await;
                 node.worker.reset(node.ids()).await;
                 while node.events.try_recv().is_ok() {}
@@ -148,7 +150,9 @@ fn views_follow_and_survive_a_restart() {
         assert_eq!(read(&node.store, SOURCE_ROWS, node.last).await, source_view(&offsets));
         let figures = node.worker.figures();
         assert_eq!(figures[&TABLE].shards, 3);
-        assert!(figures[&SOURCE_VIEW].rows_in > 0 && figures[&SOURCE_VIEW].errors == 0);
+        // The counters start again with the restart, and a fast source has reached its end by then.
+        assert_eq!(figures[&SOURCE_VIEW].rows_in > 0, read_before_restart < 4000);
+        assert_eq!(figures[&SOURCE_VIEW].errors, 0);
         assert_eq!(node.worker.shards().len(), 3 + 4 + 2 + 2);
         node.stop().await;
     });
