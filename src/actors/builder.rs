@@ -327,7 +327,7 @@ impl Hub {
 
     /// The delivery of a sink that has a target, and what it shares with the sink's operator.
     fn sink(
-        &self,
+        self: &Arc<Self>,
         graph: &FragmentGraph,
         fragment: &Fragment,
         options: &watch::Receiver<ConnectorSpec>,
@@ -335,7 +335,7 @@ impl Hub {
         let figures = Arc::new(SinkFigures::default());
         let handover = figures.handover.clone();
         let Some(NodeKind::Sink(node)) = fragment.chain.last().map(|n| &n.kind) else { return Ok((None, handover)) };
-        let delivery = Delivery::new(self.store().clone(), self.config().open_sink.clone(), graph, node, options.clone(), figures.clone())?;
+        let delivery = Delivery::new(self.clone(), graph, node, options.clone(), figures.clone())?;
         Ok((delivery.map(|d| (figures, d)), handover))
     }
 

@@ -2,36 +2,46 @@
 //!
 //! One task for each sink, on the shared runtime. It reads the log as any reader does, from where the target says that it stands, so neither a slow nor an absent target
 //! holds a barrier or an old version. Trouble is waited out, with a new connection each time; what was delivered is told to the log's writer, which drops it.
+//!
+//! A row that the target rejects is sent again, stops the sink, or becomes an error record, as `on_error` says. The record is durable before
+//! the row can no longer be sent again.
 
 use crate::figures::{add, get};
+use crate::hub::Hub;
 use arrow::array::{AsArray, Int64Array};
 use arrow::compute;
 use arrow::datatypes::{Int16Type, Int64Type};
-use eddyline_connect::{Changes, SinkOpening, SinkWriter};
+use eddyline_connect::{Batching, Changes, OnError, SinkOpening, SinkWriter, Written, with_hint};
 use eddyline_env::clock;
 use eddyline_operators::Handover;
+use eddyline_protocol::codec::{added_in, since};
 use eddyline_protocol::plan::{SinkLog, SinkNode, change};
-use eddyline_protocol::{ConnectorSpec, FragmentGraph, TableDesc};
-use eddyline_store::{ScanOptions, Store};
+use eddyline_protocol::{ConnectorSpec, ErrorRecord, FragmentGraph, TableDesc};
+use eddyline_store::ScanOptions;
 use eddyline_types::chunk::slice_bytes;
-use eddyline_types::{Error, JobId, ObjectId, Result};
+use eddyline_types::{Error, JobId, ObjectId, Result, SqlState};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Changes that a target is given at once.
+/// Changes that are read at once, unless the writer wants more.
 const CHANGES: usize = 100_000;
 /// Bytes of them after which no more are read.
 const BYTES: usize = 32 << 20;
+/// The same for a writer that waits for large batches.
+const LINGER_BYTES: usize = 256 << 20;
+/// Rejected rows that may wait to be recorded.
+const MAX_UNRECORDED: usize = 1000;
 /// First wait after a failure; twice as long each time.
 const FIRST_WAIT: Duration = Duration::from_millis(250);
 const LONGEST_WAIT: Duration = Duration::from_secs(10);
+const SKIP_HINT: &str = "ALTER SINK ... SET on_error = 'record' skips such rows and keeps them in eddy_catalog.errors.";
 
 /// Opens writers; `eddyline_connect::open_sink` unless a test brings its own.
 pub type OpenSink = Arc<dyn Fn(SinkOpening) -> BoxFuture<'static, Result<Box<dyn SinkWriter>>> + Send + Sync>;
@@ -52,6 +62,8 @@ pub struct SinkFigures {
     pub caught_up_ms: AtomicU64,
     /// Why it does not go on.
     pub trouble: Mutex<Option<Error>>,
+    /// It waits for the user.
+    stopped: AtomicBool,
 }
 
 /// One sink, as the system catalog shows it.
@@ -67,9 +79,21 @@ pub struct SinkDetail {
     pub caught_up_ms: u64,
     /// Why it does not go on.
     pub error: Option<String>,
+    /// It waits for the user.
+    #[serde(deserialize_with = "since::<12, _, _>", serialize_with = "added_in::<12, _, _>")]
+    pub is_stopped: bool,
 }
 
 impl SinkFigures {
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.stopped.load(Ordering::Relaxed)
+    }
+
+    fn clear_trouble(&self) {
+        *self.trouble.lock() = None;
+        self.stopped.store(false, Ordering::Relaxed);
+    }
+
     pub(crate) fn detail(&self, job: JobId) -> SinkDetail {
         let (written, taken) = (self.handover.written.load(Ordering::Relaxed), self.handover.delivered.load(Ordering::Relaxed));
         SinkDetail {
@@ -77,15 +101,15 @@ impl SinkFigures {
             delivered: get(&self.delivered),
             backlog: (written - taken).max(0) as u64,
             caught_up_ms: get(&self.caught_up_ms),
-            error: self.trouble.lock().as_ref().map(Error::to_string),
+            error: self.trouble.lock().as_ref().map(with_hint),
+            is_stopped: self.is_stopped(),
         }
     }
 }
 
 /// See the module's documentation.
 pub struct Delivery {
-    store: Store,
-    open: OpenSink,
+    hub: Arc<Hub>,
     relation: ObjectId,
     node: SinkNode,
     log: SinkLog,
@@ -95,17 +119,28 @@ pub struct Delivery {
     figures: Arc<SinkFigures>,
 }
 
-/// What of the log is there to be delivered.
-enum Pending {
-    Changes(Changes),
-    Nothing,
+/// A writer, and how far it is.
+struct Target {
+    writer: Box<dyn SinkWriter>,
+    /// The position of the next change.
+    next: i64,
+    /// It will not be given a change twice.
+    keeps_position: bool,
+    on_error: OnError,
+}
+
+/// The committed row of the progress table.
+struct Progress {
+    next: i64,
+    first: i64,
+    /// The epoch in which the sink began.
+    born: i64,
 }
 
 impl Delivery {
     /// The delivery of a sink that has a log.
     pub fn new(
-        store: Store,
-        open: OpenSink,
+        hub: Arc<Hub>,
         graph: &FragmentGraph,
         node: &SinkNode,
         options: watch::Receiver<ConnectorSpec>,
@@ -114,13 +149,13 @@ impl Delivery {
         let Some(log) = node.log.clone() else { return Ok(None) };
         let table = |id| graph.table(id).cloned().ok_or_else(|| Error::internal(format!("the plan has no state table {id}")));
         let (changes, progress) = (table(log.changes)?, table(log.progress)?);
-        Ok(Some(Delivery { store, open, relation: node.relation, node: node.clone(), log, changes, progress, options, figures }))
+        Ok(Some(Delivery { hub, relation: node.relation, node: node.clone(), log, changes, progress, options, figures }))
     }
 
     /// Delivers until it is dropped.
     pub async fn run(mut self) {
-        let label = self.relation.to_string();
-        let failures = metrics::counter!("eddyline_sink_failures_total", "relation" => label);
+        // Dashboards show the counter before the first failure.
+        self.failures().increment(0);
         let mut wait = FIRST_WAIT;
         loop {
             let before = get(&self.figures.delivered);
@@ -131,14 +166,13 @@ impl Delivery {
                 Ok(()) = options.changed() => {
                     self.node.spec = options.borrow_and_update().clone();
                     self.options = options;
+                    self.figures.clear_trouble();
                     wait = FIRST_WAIT;
                     continue;
                 }
                 Err(error) = self.deliver() => error,
             };
-            failures.increment(1);
-            tracing::warn!(sink = %self.relation, %error, "delivery is tried again");
-            *self.figures.trouble.lock() = Some(error);
+            self.note_failure(error);
             if get(&self.figures.delivered) > before {
                 wait = FIRST_WAIT;
             }
@@ -147,50 +181,170 @@ impl Delivery {
         }
     }
 
+    fn failures(&self) -> metrics::Counter {
+        metrics::counter!("eddyline_sink_failures_total", "relation" => self.relation.to_string())
+    }
+
+    fn note_failure(&self, error: Error) {
+        self.failures().increment(1);
+        tracing::warn!(sink = %self.relation, %error, "delivery failed");
+        *self.figures.trouble.lock() = Some(error);
+    }
+
     /// Delivers with one writer, for as long as it works.
     async fn deliver(&self) -> Result<std::convert::Infallible> {
-        let mut versions = self.store.versions();
-        let (first, born) = loop {
+        let mut versions = self.hub.store().versions();
+        let mut target = self.open(&mut versions).await?;
+        let rows = metrics::counter!("eddyline_sink_rows_total", "relation" => self.relation.to_string());
+        let mut lingering_since = None;
+        loop {
             versions.borrow_and_update();
-            if let Some(begun) = self.begun().await? {
-                break begun;
+            let available = self.progress().await?.map_or(0, |progress| progress.next - target.next);
+            if available <= 0 {
+                self.figures.caught_up_ms.store(clock::unix_millis(), Ordering::Relaxed);
+                self.figures.clear_trouble();
+                self.wait_recorded().await;
+                self.next_version(&mut versions).await?;
+                continue;
             }
-            self.next_version(&mut versions).await?;
+            let batching = target.writer.batching();
+            let waited = clock::now().duration_since(*lingering_since.get_or_insert_with(clock::now));
+            match batching.exact_end {
+                Some(end) if available < end - target.next => self.next_version(&mut versions).await?,
+                None if available < batching.rows as i64 && waited < batching.linger => {
+                    clock::timeout(batching.linger - waited, self.next_version(&mut versions)).await.transpose()?;
+                }
+                _ => {
+                    lingering_since = None;
+                    let changes = self.read(target.next, batching).await?;
+                    let mut given = 0;
+                    // A writer that lingers gets whole batches: the rest waits for more.
+                    while given < changes.kinds.len() && (given == 0 || batching.linger.is_zero()) {
+                        let batching = target.writer.batching();
+                        let part = changes.part(given, batching.exact_end.map_or(batching.rows, |end| (end - target.next) as usize));
+                        given += part.kinds.len();
+                        self.send(&mut target, part, &rows).await?;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Opens the writer once the sink is committed.
+    async fn open(&self, versions: &mut watch::Receiver<u64>) -> Result<Target> {
+        let progress = loop {
+            versions.borrow_and_update();
+            if let Some(progress) = self.progress().await? {
+                break progress;
+            }
+            self.next_version(versions).await?;
         };
         let opening = SinkOpening {
             relation: self.relation,
-            name: format!("eddyline-{}-{born:x}", self.relation),
+            name: format!("eddyline-{}-{:x}", self.relation, progress.born),
             spec: self.node.spec.clone(),
             key: self.node.key.clone(),
             mode: self.log.mode,
         };
-        let mut writer = (self.open)(opening).await?;
-        let taken = writer.position().await?.unwrap_or(first);
+        let mut writer = (self.hub.config().open_sink)(opening).await?;
         let delivered = &self.figures.handover.delivered;
-        let mut next = taken.max(first).max(delivered.load(Ordering::Relaxed));
+        let first = progress.first.max(delivered.load(Ordering::Relaxed));
+        let taken = writer.position(first).await?;
+        if let Some(taken) = taken.filter(|taken| *taken > progress.next) {
+            let message = format!("the target has {taken} changes of this sink, which has written only {}", progress.next);
+            let hint = "After a restore the target is ahead, and new changes would be skipped. Create the sink again.";
+            return Err(Error::user(SqlState("55000"), message).with_hint(hint));
+        }
+        let next = taken.unwrap_or(first).max(first);
         delivered.store(next, Ordering::Relaxed);
-        *self.figures.trouble.lock() = None;
-        let rows = metrics::counter!("eddyline_sink_rows_total", "relation" => self.relation.to_string());
-        loop {
-            versions.borrow_and_update();
-            match self.read(next).await? {
-                Pending::Changes(changes) => {
-                    let mut given = 0;
-                    while given < changes.kinds.len() {
-                        let part = changes.part(given, writer.most());
-                        let (end, count) = (part.end, part.kinds.len());
-                        writer.write(part).await?;
-                        given += count;
-                        next = end;
-                        delivered.store(next, Ordering::Relaxed);
-                        add(&self.figures.delivered, count as u64);
-                        rows.increment(count as u64);
-                    }
+        Ok(Target { writer, next, keeps_position: taken.is_some(), on_error: OnError::of_sink(&self.node.spec)? })
+    }
+
+    /// Writes a batch, in parts if the target rejects rows of it.
+    async fn send(&self, target: &mut Target, batch: Changes, rows: &metrics::Counter) -> Result<()> {
+        // The last one is next.
+        let mut parts = vec![batch];
+        while let Some(changes) = parts.pop() {
+            let count = changes.kinds.len();
+            let (split_at, rejected) = match target.writer.write(changes.clone()).await? {
+                Written::All => {
+                    let taken = changes.kinds.values().iter().filter(|kind| **kind != change::SKIPPED).count() as u64;
+                    target.next = changes.end;
+                    self.figures.handover.delivered.store(changes.end, Ordering::Relaxed);
+                    self.figures.clear_trouble();
+                    add(&self.figures.delivered, taken);
+                    rows.increment(taken);
+                    continue;
                 }
-                Pending::Nothing => {
-                    self.figures.caught_up_ms.store(clock::unix_millis(), Ordering::Relaxed);
-                    self.next_version(&mut versions).await?;
+                Written::Later(pause, error) => {
+                    self.note_failure(error);
+                    clock::sleep(pause.max(FIRST_WAIT)).await;
+                    parts.push(changes);
+                    continue;
                 }
+                Written::Stopped(error) => return self.stop(error).await,
+                // The first half is all of it if it has one row.
+                Written::RejectedBatch(error) => (changes.part(0, count / 2).kinds.len() % count, vec![(0, error)]),
+                Written::RejectedRows(rejected) if target.on_error == OnError::Record => (0, rejected),
+                Written::RejectedRows(rejected) => (rejected.first().map_or(0, |(at, _)| versions_of(&changes, *at).start), rejected),
+            };
+            if split_at > 0 {
+                parts.extend([changes.part(split_at, count), changes.part(0, split_at)]);
+                continue;
+            }
+            let (_, error) = rejected.first().filter(|(at, _)| changes.kinds.value(*at) != change::SKIPPED).ok_or_else(no_row)?;
+            let error = error.clone().context(format_args!("the target rejects row {}", changes.end - count as i64 + rejected[0].0 as i64));
+            match target.on_error {
+                OnError::Retry => return Err(error.with_hint(SKIP_HINT)),
+                OnError::Stop => return self.stop(error.with_hint(SKIP_HINT)).await,
+                OnError::Record => parts.push(self.record(changes, rejected)),
+            }
+            if target.keeps_position || self.figures.handover.unrecorded() > MAX_UNRECORDED {
+                self.wait_recorded().await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Does nothing until the options are set again.
+    async fn stop(&self, error: Error) -> Result<()> {
+        self.note_failure(error);
+        self.figures.stopped.store(true, Ordering::Relaxed);
+        std::future::pending().await
+    }
+
+    /// Hands rejected rows to the log's writer as error records. The result has them marked as skipped.
+    fn record(&self, changes: Changes, rejected: Vec<(usize, Error)>) -> Changes {
+        let mut kinds = changes.kinds.values().to_vec();
+        let start = changes.end - kinds.len() as i64;
+        for (at, error) in rejected {
+            let versions = versions_of(&changes, at);
+            let position = start + versions.start as i64;
+            let operation = if changes.kinds.value(at) == change::DELETE { "delete" } else { "put" };
+            let record = ErrorRecord {
+                kind: "sink".into(),
+                source_position: Some(format!("{{\"position\":{position},\"change\":\"{operation}\"}}")),
+                row: Some(changes.row_json(versions.end - 1)),
+                sqlstate: error.sqlstate().0.to_owned(),
+                message: with_hint(&error),
+                ..ErrorRecord::default()
+            };
+            self.figures.handover.reject(position, record);
+            kinds[versions].fill(change::SKIPPED);
+        }
+        self.hub.wake(self.relation.into());
+        Changes { kinds: kinds.into(), ..changes }
+    }
+
+    /// Returns when all rejected rows are durable as error records.
+    async fn wait_recorded(&self) {
+        let mut versions = self.hub.store().versions();
+        while !self.figures.handover.is_recorded(self.hub.store().snapshot().committed(self.progress.id)) {
+            if self.figures.handover.unrecorded() > 0 {
+                self.hub.wake(self.relation.into());
+            }
+            if let Some(Err(_)) = clock::timeout(FIRST_WAIT, versions.changed()).await {
+                return std::future::pending().await;
             }
         }
     }
@@ -199,28 +353,34 @@ impl Delivery {
         versions.changed().await.map_err(|_| Error::cancelled("the store was closed"))
     }
 
-    /// The first position in the log and the epoch in which the sink began, if it is committed.
-    async fn begun(&self) -> Result<Option<(i64, i64)>> {
-        let snapshot = self.store.snapshot();
+    /// `None`: the sink is not committed yet.
+    async fn progress(&self) -> Result<Option<Progress>> {
+        let snapshot = self.hub.store().snapshot();
         let epoch = snapshot.committed(self.progress.id);
         let mut rows = snapshot.scan(self.progress.id, epoch, ScanOptions::default());
         let Some(batch) = rows.next().await.transpose()?.filter(|b| b.num_rows() > 0) else { return Ok(None) };
         let value = |column: usize| batch.column(column).as_primitive::<Int64Type>().value(0);
-        Ok(Some((value(1), value(2))))
+        Ok(Some(Progress { next: value(0), first: value(1), born: value(2) }))
     }
 
-    /// Committed changes from a position on.
-    async fn read(&self, from: i64) -> Result<Pending> {
-        let snapshot = self.store.snapshot();
+    /// Committed changes from a position on, of which there is at least one.
+    async fn read(&self, from: i64, batching: Batching) -> Result<Changes> {
+        let (limit, max_bytes) = match batching.exact_end {
+            Some(end) => ((end - from) as usize, usize::MAX),
+            None if batching.linger.is_zero() => (CHANGES, BYTES),
+            // One more may be the new version of the last row.
+            None => (batching.rows.saturating_add(1), LINGER_BYTES),
+        };
+        let snapshot = self.hub.store().snapshot();
         let start = self.changes.key_codec()?.encode(&[Arc::new(Int64Array::from(vec![from]))], 1)?.value(0).to_vec();
-        let options = ScanOptions { range: (Bound::Included(start), Bound::Unbounded), limit: Some(CHANGES), ..ScanOptions::default() };
+        let options = ScanOptions { range: (Bound::Included(start), Bound::Unbounded), limit: Some(limit), ..ScanOptions::default() };
         let mut scan = snapshot.scan(self.changes.id, snapshot.committed(self.changes.id), options);
         let (mut batches, mut bytes) = (Vec::new(), 0);
         while let Some(batch) = scan.next().await {
             let batch = batch?;
             bytes += slice_bytes(&batch);
             batches.push(batch);
-            if bytes > BYTES {
+            if bytes > max_bytes && batches.iter().map(|b| b.num_rows()).sum::<usize>() > 1 {
                 break;
             }
         }
@@ -228,16 +388,26 @@ impl Delivery {
         let kinds = all.column(1).as_primitive::<Int16Type>();
         // The new version of a row is told together with the old one.
         let whole = if kinds.values().last() == Some(&change::BEFORE) { all.num_rows() - 1 } else { all.num_rows() };
-        if whole == 0 {
-            return Ok(Pending::Nothing);
-        }
         let positions = all.column(0).as_primitive::<Int64Type>();
-        if positions.value(0) != from || positions.value(whole - 1) != from + whole as i64 - 1 {
+        if whole == 0 || positions.value(0) != from || positions.value(whole - 1) != from + whole as i64 - 1 {
             let message = format!("the log of sink {} has a gap after position {from}", self.relation);
             return Err(Error::corruption(message));
         }
         let columns: Vec<usize> = (SinkLog::OWN_COLUMNS..all.num_columns()).collect();
         let rows = all.project(&columns)?.slice(0, whole);
-        Ok(Pending::Changes(Changes { kinds: kinds.slice(0, whole), rows, end: from + whole as i64 }))
+        Ok(Changes { kinds: kinds.slice(0, whole), rows, end: from + whole as i64 })
     }
+}
+
+/// The change at a position, with the other version of its row if it has one.
+fn versions_of(changes: &Changes, at: usize) -> Range<usize> {
+    match changes.kinds.value(at) {
+        change::BEFORE => at..at + 2,
+        change::AFTER => at - 1..at + 1,
+        _ => at..at + 1,
+    }
+}
+
+fn no_row() -> Error {
+    Error::internal("a target rejects a batch, but none of its rows")
 }

@@ -11,6 +11,7 @@ use arrow::array::UInt32Array;
 use arrow::buffer::ScalarBuffer;
 use arrow::datatypes::SchemaRef;
 use eddyline_env::clock;
+use eddyline_protocol::connector::action;
 use eddyline_protocol::{Dispatch, Edge, Mutation};
 use eddyline_types::{Chunk, Error, JobId, Result, vnode};
 use std::sync::Arc;
@@ -93,9 +94,15 @@ impl EdgeOut {
         };
         match &self.edge.dispatch {
             Dispatch::Hash(columns) if self.outlets.len() > 1 => {
+                let rows = chunk.num_rows() - usize::from(chunk.weights().and_then(<[i64]>::last) == Some(&action::TRUNCATE));
+                let truncate = (rows < chunk.num_rows()).then(|| chunk.slice(rows, 1));
+                let chunk = if truncate.is_some() { chunk.slice(0, rows) } else { chunk };
                 let columns: Vec<_> = columns.iter().map(|c| chunk.column(*c).clone()).collect();
-                let vnodes = vnode::of_columns(&columns, chunk.num_rows())?;
-                self.scatter(&chunk, &vnodes)
+                self.scatter(&chunk, &vnode::of_columns(&columns, rows)?)?;
+                if let Some(truncate) = truncate {
+                    self.outlets.iter_mut().for_each(|o| o.add(truncate.clone()));
+                }
+                Ok(())
             }
             Dispatch::Broadcast => {
                 self.outlets.iter_mut().for_each(|o| o.add(chunk.clone()));

@@ -7,7 +7,7 @@
 use crate::records::sorted_write;
 use crate::state::Gate;
 use arrow::array::{Array, ArrayRef, RecordBatch, StringArray};
-use eddyline_connect::{Offsets, SourceBatch, SourceReader};
+use eddyline_connect::{Offsets, ReaderStart, SourceBatch, SourceReader, is_note};
 use eddyline_env::{clock, spawn};
 use eddyline_protocol::TableWrite;
 use eddyline_protocol::control::DmlChanges;
@@ -45,7 +45,7 @@ pub type OpenSource = Arc<dyn Fn(SourceOpening) -> BoxFuture<'static, Result<Box
 
 /// Opens readers with the connectors of `eddyline_connect`.
 pub fn connectors() -> OpenSource {
-    Arc::new(|o: SourceOpening| async move { eddyline_connect::open(&o.spec, o.index, o.count, o.offsets).await }.boxed())
+    Arc::new(|o: SourceOpening| async move { eddyline_connect::open(&o.spec, ReaderStart::new(o.index, o.count, o.offsets)) }.boxed())
 }
 
 /// What an inlet gave.
@@ -122,6 +122,7 @@ pub struct SourceFigures {
     splits: Mutex<BTreeMap<String, SplitDetail>>,
     /// The job's metric of what waits, once something is known, and this shard's part of it.
     lag: Mutex<Option<(metrics::Gauge, f64)>>,
+    outage: Mutex<Option<String>>,
 }
 
 /// One split, as the system catalog shows it.
@@ -135,12 +136,12 @@ pub struct SplitDetail {
 
 impl SourceFigures {
     fn new(job: JobId) -> Self {
-        SourceFigures { job, splits: Mutex::default(), lag: Mutex::default() }
+        SourceFigures { job, splits: Mutex::default(), lag: Mutex::default(), outage: Mutex::default() }
     }
 
     fn advance(&self, offsets: &Offsets, ends: Offsets) {
         let mut splits = self.splits.lock();
-        for (split, offset) in offsets {
+        for (split, offset) in offsets.iter().filter(|(split, _)| !is_note(split)) {
             splits.entry(split.clone()).or_default().offset.clone_from(offset);
         }
         for (split, end) in ends {
@@ -156,6 +157,11 @@ impl SourceFigures {
             gauge.increment(waiting as f64 - *told);
             *told = waiting as f64;
         }
+    }
+
+    /// Why the reader cannot go on at the moment.
+    pub fn outage(&self) -> Option<String> {
+        self.outage.lock().clone()
     }
 
     /// By split.
@@ -278,6 +284,7 @@ impl SourceInlet {
         loop {
             if self.stale {
                 self.opening.spec = self.options.borrow_and_update().clone();
+                *self.figures.outage.lock() = None;
                 self.start().await?;
                 self.stale = false;
             }
@@ -290,7 +297,8 @@ impl SourceInlet {
     }
 
     /// Notes where a batch ended; its rows are in the current epoch.
-    pub fn advance(&mut self, offsets: Offsets, ends: Offsets) {
+    pub fn advance(&mut self, offsets: Offsets, ends: Offsets, outage: Option<String>) {
+        *self.figures.outage.lock() = outage;
         self.figures.advance(&offsets, ends);
         self.opening.offsets.extend(offsets.iter().map(|(split, offset)| (split.clone(), offset.clone())));
         self.changed.extend(offsets);

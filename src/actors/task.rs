@@ -218,7 +218,7 @@ impl Task {
                     self.chain.push(0, 0, chunk, &mut self.around).await?;
                 }
                 if let Inlet::Source(source) = &mut self.inlet {
-                    source.advance(batch.offsets, batch.ends);
+                    source.advance(batch.offsets, batch.ends, batch.outage);
                 }
             }
             Inflow::Statements(statements) => {

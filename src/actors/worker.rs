@@ -12,6 +12,7 @@ use crate::inlet::{DmlPort, OpenSource, connectors, restarted};
 use crate::memory::StateMemory;
 use async_trait::async_trait;
 use eddyline_env::{clock, simulation, spawn};
+use eddyline_protocol::codec::{added_in, since};
 use eddyline_protocol::control::{Build, DmlChanges, DmlSink, Executor, ExecutorEvent, JobFigures, Written};
 use eddyline_protocol::{Barrier, Catalog};
 use eddyline_rpc::Stream;
@@ -81,12 +82,15 @@ pub struct SourceDetail {
     pub source: ObjectId,
     /// Who reads it.
     pub job: JobId,
-    /// A partition, a file, ...
+    /// A partition, a file, ... Empty if the reader has an outage and no split yet.
     pub split: String,
     /// After the last row that was read.
     pub offset: String,
     /// Where the offset will be when nothing waits, if it is known.
     pub end: Option<String>,
+    /// Why the reader cannot go on at the moment.
+    #[serde(deserialize_with = "since::<12, _, _>", serialize_with = "added_in::<12, _, _>")]
+    pub outage: Option<String>,
 }
 
 /// The handle. Cheap to clone.
@@ -157,7 +161,9 @@ impl Worker {
         }
         for (fragment, spec) in specs {
             for shard in registry.fragments.get(&fragment).iter().flat_map(|f| &f.shards) {
-                shard.options.send_if_modified(|old| std::mem::replace(old, spec.clone()) != spec);
+                // RESUME changes no option of a sink that has stopped by itself.
+                let is_stopped = shard.sink.as_ref().is_some_and(|sink| sink.is_stopped());
+                shard.options.send_if_modified(|old| std::mem::replace(old, spec.clone()) != spec || is_stopped);
             }
         }
     }
@@ -168,13 +174,17 @@ impl Worker {
         let mut details = Vec::new();
         for fragment in registry.fragments.values() {
             for (source, figures) in fragment.shards.iter().filter_map(|s| s.source.as_ref()) {
-                let splits = figures.splits().into_iter();
-                details.extend(splits.map(|(split, at)| SourceDetail {
+                let (mut splits, outage) = (figures.splits(), figures.outage());
+                if splits.is_empty() && outage.is_some() {
+                    splits.insert(String::new(), Default::default());
+                }
+                details.extend(splits.into_iter().map(|(split, at)| SourceDetail {
                     source: *source,
                     job: fragment.job,
                     split,
                     offset: at.offset,
                     end: at.end,
+                    outage: outage.clone(),
                 }));
             }
         }

@@ -1,4 +1,4 @@
-//! What sources may read of the machine that the server runs on: its files, and object stores in its name.
+//! What sources and sinks may reach of the machine that the server runs on: its files, and object stores in its name.
 
 use crate::file::Place;
 use eddyline_objects::url_options;
@@ -21,18 +21,15 @@ pub struct Access {
 }
 
 impl Access {
-    /// Refuses a source whose path leads where it must not. The secrets that it names are known by now.
+    /// Refuses a source or sink whose path leads where it must not. The secrets that it names are known by now.
     pub fn check(&self, spec: &ConnectorSpec, is_superuser: bool) -> Result<()> {
-        let Some(path) = spec.options.get("path").filter(|_| spec.connector == "file") else { return Ok(()) };
-        let place = Place::parse(path)?;
+        let Some(place) = crate::connectors::place(spec)? else { return Ok(()) };
         if place.store_url.starts_with("fs:") {
             return self.check_files(&place);
         }
         let options = url_options(&place.store_url)?;
         let option = |name: &str| options.get(name).filter(|value| !value.is_empty());
-        let is_signed = option("access_key_id").is_some() && option("secret_access_key").is_some();
-        let is_anonymous = option("anonymous").is_some_and(|value| value == "true");
-        if place.store_url.starts_with("s3:") && !is_signed && !is_anonymous && !self.cloud_identity {
+        if place.store_url.starts_with("s3:") && !brings_own_key(&place)? && !self.cloud_identity {
             return Err(refused("a path without a key would use the server's own identity in the cloud").with_hint(
                 "Give access_key_id and secret_access_key, or anonymous=true for a public bucket; --cloud-identity allows it.",
             ));
@@ -74,6 +71,23 @@ impl Access {
         }
         Ok(())
     }
+}
+
+/// Files of the server's machine, and buckets that its own identity opens, are for superusers: others bring their own key.
+pub fn check_own_key(spec: &ConnectorSpec) -> Result<()> {
+    match crate::connectors::place(spec)? {
+        Some(place) if !brings_own_key(&place)? => {
+            Err(refused("permission denied to read or write files with the server's own access").with_hint("Only superusers may."))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn brings_own_key(place: &Place) -> Result<bool> {
+    let options = url_options(&place.store_url)?;
+    let has = |name: &str| options.get(name).is_some_and(|value| !value.is_empty());
+    let is_anonymous = options.get("anonymous").is_some_and(|value| value == "true");
+    Ok(place.store_url.starts_with("s3:") && (has("access_key_id") && has("secret_access_key") || is_anonymous))
 }
 
 fn refused(message: &str) -> Error {

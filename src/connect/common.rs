@@ -2,38 +2,85 @@
 
 use crate::options::invalid;
 use crate::pace::Pace;
-use crate::{Changes, SinkWriter, SourceBatch, SourceReader};
+use crate::{Batching, Changes, SinkWriter, SourceBatch, SourceReader, Written};
 use async_trait::async_trait;
 use eddyline_protocol::ConnectorSpec;
 use eddyline_types::{Error, Result, SqlState};
 use std::collections::BTreeMap;
 
-/// Takes the limit out of a connector's options; 0 if it is paused.
-pub(crate) fn take_limit(spec: &mut ConnectorSpec, name: &str) -> Result<Option<u64>> {
+const SOURCE_LIMIT: &str = "source_rate_limit";
+const SINK_LIMIT: &str = "sink_rate_limit";
+const COMMON: [&str; 4] = [SOURCE_LIMIT, SINK_LIMIT, "paused", "on_error"];
+
+/// What becomes of a record that a source cannot read, or of a row that a target rejects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OnError {
+    /// It goes to `eddy_catalog.errors`.
+    Record,
+    /// Nothing behind it is taken.
+    Stop,
+    /// It is sent again and again. Only for sinks.
+    Retry,
+}
+
+impl OnError {
+    /// What a sink's options say.
+    pub fn of_sink(spec: &ConnectorSpec) -> Result<Self> {
+        of_sink(spec).map(|common| common.on_error)
+    }
+}
+
+/// The common options, and the spec without them.
+pub(crate) struct Common {
+    /// Rows per second; 0 if it is paused.
+    pub(crate) limit: Option<u64>,
+    pub(crate) on_error: OnError,
+    pub(crate) own: ConnectorSpec,
+}
+
+pub(crate) fn of_source(spec: &ConnectorSpec) -> Result<Common> {
+    let mut own = spec.clone();
+    let on_error = match own.options.remove("on_error").as_deref() {
+        None | Some("record") => OnError::Record,
+        Some("stop") => OnError::Stop,
+        Some(other) => return Err(invalid("on_error", other, "'record', or 'stop' if a bad record is to stop the source")),
+    };
+    Ok(Common { limit: take_limit(&mut own, SOURCE_LIMIT)?, on_error, own })
+}
+
+pub(crate) fn of_sink(spec: &ConnectorSpec) -> Result<Common> {
+    let mut own = spec.clone();
+    let on_error = match own.options.remove("on_error").as_deref() {
+        None | Some("retry") => OnError::Retry,
+        Some("record") => OnError::Record,
+        Some("stop") => OnError::Stop,
+        Some(other) => {
+            return Err(invalid("on_error", other, "'retry', 'stop', or 'record' to skip a rejected row and keep it as an error"));
+        }
+    };
+    Ok(Common { limit: take_limit(&mut own, SINK_LIMIT)?, on_error, own })
+}
+
+fn take_limit(spec: &mut ConnectorSpec, name: &str) -> Result<Option<u64>> {
     let is_paused = match spec.options.remove("paused").as_deref() {
         None | Some("false") => false,
         Some("true") => true,
         Some(other) => return Err(invalid("paused", other, "true or false")),
     };
-    let limit = limit(spec, name)?;
+    let value = spec.options.remove(name).filter(|value| !value.eq_ignore_ascii_case("default"));
+    let limit =
+        value.map(|value| value.trim().parse().map_err(|_| invalid(name, &value, "rows per second, or 0 for a pause"))).transpose()?;
     Ok(if is_paused { Some(0) } else { limit })
 }
 
-fn limit(spec: &mut ConnectorSpec, name: &str) -> Result<Option<u64>> {
-    let Some(value) = spec.options.remove(name) else { return Ok(None) };
-    if value.eq_ignore_ascii_case("default") {
-        return Ok(None);
-    }
-    value.trim().parse().map(Some).map_err(|_| invalid(name, &value, "rows per second, or 0 for a pause"))
+/// The options that differ, besides the common ones.
+pub(crate) fn changed<'a>(old: &'a BTreeMap<String, String>, new: &'a BTreeMap<String, String>) -> impl Iterator<Item = &'a str> {
+    old.keys().chain(new.keys()).map(String::as_str).filter(|name| !COMMON.contains(name) && old.get(*name) != new.get(*name))
 }
 
-/// Takes `on_error` out of a connector's options: whether a bad record stops the source.
-pub(crate) fn take_strict(spec: &mut ConnectorSpec) -> Result<bool> {
-    match spec.options.remove("on_error").as_deref() {
-        None | Some("record") => Ok(false),
-        Some("stop") => Ok(true),
-        Some(other) => Err(invalid("on_error", other, "'record', or 'stop' if a bad record is to stop the source")),
-    }
+/// Whether a change of options concerns the other side, which should then be asked.
+pub fn needs_reach(old: &BTreeMap<String, String>, new: &BTreeMap<String, String>) -> bool {
+    changed(old, new).next().is_some()
 }
 
 /// A reader that ends at the first record that cannot be read: nothing behind it is taken.
@@ -49,21 +96,6 @@ impl SourceReader for StrictReader {
                 .with_detail(error.source_position.clone().unwrap_or_default())),
         }
     }
-}
-
-/// An option that says what is read or written and differs between the two.
-pub fn fixed_option<'a>(old: &'a BTreeMap<String, String>, new: &'a BTreeMap<String, String>) -> Option<&'a str> {
-    let is_free = |name: &str| {
-        name.ends_with("_rate_limit")
-            || name == "on_error"
-            || name == "paused"
-            || name.starts_with("properties.")
-            || name.starts_with("schema.registry")
-            || name.starts_with("http.")
-            || name.starts_with("signature.")
-    };
-    let mut names = old.keys().chain(new.keys()).filter(|name| !is_free(name) && old.get(*name) != new.get(*name));
-    names.next().map(String::as_str)
 }
 
 /// A reader that gives no more rows than it may.
@@ -94,39 +126,45 @@ impl SourceReader for ThrottledReader {
     }
 }
 
-/// A writer that takes no more rows than it may.
-pub(crate) struct ThrottledWriter {
-    writer: Box<dyn SinkWriter>,
-    /// `None`: a pause.
-    pace: Option<Pace>,
+/// A writer with the rate limit of its sink, if that has one.
+pub fn throttled(spec: &ConnectorSpec, writer: Box<dyn SinkWriter>) -> Result<Box<dyn SinkWriter>> {
+    Ok(match of_sink(spec)?.limit {
+        Some(limit) => Box::new(ThrottledWriter { writer, limit, pace: Pace::new(Some(limit as f64)) }),
+        None => writer,
+    })
 }
 
-impl ThrottledWriter {
-    pub(crate) fn new(writer: Box<dyn SinkWriter>, limit: u64) -> Self {
-        ThrottledWriter { writer, pace: (limit > 0).then(|| Pace::new(Some(limit as f64))) }
-    }
+/// A writer that takes no more rows than it may.
+struct ThrottledWriter {
+    writer: Box<dyn SinkWriter>,
+    /// 0: a pause.
+    limit: u64,
+    pace: Pace,
 }
 
 #[async_trait]
 impl SinkWriter for ThrottledWriter {
-    async fn position(&mut self) -> Result<Option<i64>> {
-        self.writer.position().await
+    async fn position(&mut self, first: i64) -> Result<Option<i64>> {
+        self.writer.position(first).await
     }
 
-    fn most(&self) -> usize {
-        self.writer.most()
+    fn batching(&self) -> Batching {
+        let own = self.writer.batching();
+        // What is due while the writer would wait anyway, and at least a tenth of a second's worth.
+        let due = (self.limit as f64 * own.linger.as_secs_f64().max(0.1)) as usize;
+        Batching { rows: own.rows.min(due.max(1)), ..own }
     }
 
-    async fn write(&mut self, changes: Changes) -> Result<()> {
-        let Some(pace) = &mut self.pace else { return std::future::pending().await };
-        let (mut sent, rows) = (0, changes.kinds.len());
-        while sent < rows {
-            let due = pace.due(rows - sent).await;
-            let part = changes.part(sent, due);
-            sent += part.kinds.len();
-            pace.give(part.kinds.len());
-            self.writer.write(part).await?;
+    async fn write(&mut self, changes: Changes) -> Result<Written> {
+        if self.limit == 0 {
+            return std::future::pending().await;
         }
-        Ok(())
+        let mut left = changes.kinds.len();
+        while left > 0 {
+            let due = self.pace.due(left).await;
+            self.pace.give(due);
+            left -= due;
+        }
+        self.writer.write(changes).await
     }
 }

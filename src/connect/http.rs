@@ -3,10 +3,12 @@
 //! Ids, time and signature are those of Standard Webhooks: `webhook-id`, `webhook-timestamp`, and `webhook-signature` with the HMAC-SHA256 of all three and the body.
 
 use crate::options::{Options, invalid};
-use crate::sink::{Changes, SinkOpening, SinkWriter};
+use crate::sink::{Batching, Changes, SinkOpening, SinkWriter, Written, planner_options};
+use crate::sink_format::SinkFormat;
 use async_trait::async_trait;
 use eddyline_env::clock;
-use eddyline_formats::message::{Envelope, JsonMessages};
+use eddyline_formats::decoder::Format;
+use eddyline_formats::message::{MessageEncoder, RowEncoder};
 use eddyline_protocol::ConnectorSpec;
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
 use reqwest::redirect::Policy;
@@ -16,42 +18,44 @@ use std::time::Duration;
 /// How long a receiver may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The longest pause that a receiver can ask for.
+const LONGEST_PAUSE: Duration = Duration::from_secs(3600);
+/// The pause after a sign of overload without `Retry-After`.
+const OVERLOAD_PAUSE: Duration = Duration::from_secs(2);
+
 /// The settings of a sink.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct HttpSinkSpec {
     url: String,
     headers: Vec<(String, String)>,
-    secret: Option<Vec<u8>>,
+    /// The keys that requests are signed with.
+    secrets: Vec<Vec<u8>>,
     /// Messages of one request: more than one are an array.
     together: usize,
-    envelope: Envelope,
+    format: Format,
 }
 
 impl HttpSinkSpec {
     /// Reads and checks the options.
     pub(crate) fn parse(spec: &ConnectorSpec) -> Result<Self> {
-        let envelope = Envelope::of_format(&spec.format)?;
         if !matches!(spec.encode.as_str(), "" | "json") {
             return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, "connector \"http\" writes ENCODE JSON only"));
         }
-        if envelope == Envelope::Upsert {
+        let format = SinkFormat::parse(spec)?.format;
+        if format == Format::Upsert {
             return Err(Error::user(
                 SqlState::INVALID_PARAMETER_VALUE,
                 "connector \"http\" cannot write FORMAT UPSERT: a request without a body says nothing",
             )
             .with_hint("Use FORMAT PLAIN for new rows, or DEBEZIUM for changes."));
         }
-        let mut encode = Options::new(&spec.encode_options);
-        encode.text("force_append_only");
-        encode.finish("ENCODE JSON")?;
         let mut options = Options::new(&spec.options);
-        options.text("primary_key");
-        options.text("force_append_only");
+        planner_options(&mut options);
         let url = options.required("url", "where requests are sent")?.to_owned();
         if !reqwest::Url::parse(&url).is_ok_and(|u| matches!(u.scheme(), "http" | "https") && u.has_host()) {
             return Err(invalid("url", &url, "a URL such as 'https://host/path'"));
         }
-        let secret = options.text("signature.secret").map(crate::webhook::standard_secret);
+        let secrets = options.text("signature.secret").map(crate::webhook::standard_keys).unwrap_or_default();
         let together = options.number("batch.rows", 1, 1)? as usize;
         let mut headers = Vec::new();
         for (name, value) in spec.options.iter().filter_map(|(n, v)| Some((n.strip_prefix("http.header.")?, v))) {
@@ -64,15 +68,14 @@ impl HttpSinkSpec {
             headers.push((name.to_owned(), value.clone()));
         }
         options.finish("connector \"http\"")?;
-        Ok(HttpSinkSpec { url, headers, secret, together, envelope })
+        Ok(HttpSinkSpec { url, headers, secrets, together, format })
     }
 }
 
 /// See the module's documentation.
 pub(crate) struct HttpWriter {
     spec: HttpSinkSpec,
-    name: String,
-    key: Vec<usize>,
+    encoder: MessageEncoder,
     client: reqwest::Client,
 }
 
@@ -85,55 +88,86 @@ impl HttpWriter {
             .redirect(Policy::none())
             .build()
             .map_err(|e| Error::internal(format!("no HTTP client: {e}")))?;
-        Ok(HttpWriter { spec: HttpSinkSpec::parse(&opening.spec)?, name: opening.name, key: opening.key, client })
+        let spec = HttpSinkSpec::parse(&opening.spec)?;
+        let encoder =
+            MessageEncoder { format: spec.format, value: RowEncoder::Json, key: RowEncoder::Json, key_columns: vec![], sink: opening.name };
+        Ok(HttpWriter { spec, encoder, client })
     }
 
-    async fn post(&self, id: String, body: Vec<u8>) -> Result<()> {
+    async fn post(&self, id: String, body: Vec<u8>) -> Result<Written> {
         let seconds = clock::unix_millis() / 1000;
         let mut request = self.client.post(&self.spec.url).header("content-type", "application/json");
         for (name, value) in &self.spec.headers {
             request = request.header(name, value);
         }
-        if let Some(secret) = &self.spec.secret {
+        if !self.spec.secrets.is_empty() {
             let signed = [format!("{id}.{seconds}.").as_bytes(), &body].concat();
-            let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), &signed);
-            request = request.header("webhook-signature", format!("v1,{}", eddyline_formats::to_base64(tag.as_ref())));
+            let tag =
+                |secret: &Vec<u8>| eddyline_formats::to_base64(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), &signed).as_ref());
+            let tags: Vec<String> = self.spec.secrets.iter().map(|secret| format!("v1,{}", tag(secret))).collect();
+            request = request.header("webhook-signature", tags.join(" "));
         }
         request = request.header("webhook-timestamp", seconds).header("idempotency-key", &id).header("webhook-id", id);
         let failed =
             |why: String| Error::new(ErrorKind::Unavailable, SqlState("08001"), format!("{} takes no request: {why}", self.spec.url));
-        let answer = request.body(body).send().await.map_err(|e| failed(crate::registry::root_cause(&e)))?;
-        if answer.status().is_success() { Ok(()) } else { Err(failed(format!("it answers {}", answer.status()))) }
+        let answer = request.body(body).send().await.map_err(|e| failed(crate::schema_registry::root_cause(&e.without_url())))?;
+        let error = failed(format!("it answers {}", answer.status()));
+        let pause = answer.headers().get("retry-after").and_then(|value| retry_after(value.to_str().ok()?, clock::unix_millis()));
+        match (answer.status().as_u16(), pause) {
+            (200..300, _) => Ok(Written::All),
+            (410, _) => Ok(Written::Stopped(error)),
+            (_, Some(pause)) => Ok(Written::Later(pause.min(LONGEST_PAUSE), error)),
+            (429 | 502 | 504, None) => Ok(Written::Later(OVERLOAD_PAUSE, error)),
+            // These are about the body. Other errors, such as 401 and 404, would befall every row.
+            (400 | 409 | 413 | 422, None) => Ok(Written::RejectedBatch(Error::user(SqlState::DATA_EXCEPTION, error.message()))),
+            (_, None) => Err(error),
+        }
     }
+}
+
+/// Seconds, or a date.
+fn retry_after(value: &str, now_ms: u64) -> Option<Duration> {
+    let until = || chrono::DateTime::parse_from_rfc2822(value).ok().map(|date| date.timestamp_millis().max(0) as u64);
+    value.trim().parse().ok().map(Duration::from_secs).or_else(|| Some(Duration::from_millis(until()?.saturating_sub(now_ms))))
 }
 
 #[async_trait]
 impl SinkWriter for HttpWriter {
-    async fn position(&mut self) -> Result<Option<i64>> {
+    async fn position(&mut self, _first: i64) -> Result<Option<i64>> {
         Ok(None)
     }
 
-    fn most(&self) -> usize {
-        self.spec.together
+    fn batching(&self) -> Batching {
+        Batching { rows: self.spec.together, ..Batching::default() }
     }
 
-    async fn write(&mut self, changes: Changes) -> Result<()> {
+    async fn write(&mut self, changes: Changes) -> Result<Written> {
         let first = changes.end - changes.kinds.len() as i64;
-        let keys = if self.key.is_empty() { None } else { Some(changes.rows.project(&self.key)?) };
         let mut bodies = Vec::new();
-        JsonMessages::new(self.spec.envelope, &changes.kinds, &changes.rows, keys.as_ref(), &self.name, clock::unix_millis()).each(
-            |(_, value)| {
-                bodies.extend(value.map(<[u8]>::to_vec));
-                Ok(())
-            },
-        )?;
+        self.encoder.each(&changes.kinds, &changes.rows, clock::unix_millis(), |message| {
+            bodies.extend(message.value.map(<[u8]>::to_vec));
+            Ok(())
+        })?;
         // The same change has the same id whenever it comes; several may be put together otherwise after a restart, and are then another request.
         let body = match bodies.as_slice() {
-            [] => return Ok(()),
+            [] => return Ok(Written::All),
             [one] if self.spec.together == 1 => one.clone(),
             many => [b"[", many.join(&b","[..]).as_slice(), b"]"].concat(),
         };
-        let id = if self.spec.together == 1 { format!("{}-{first}", self.name) } else { format!("{}-{first}-{}", self.name, changes.end) };
+        let name = &self.encoder.sink;
+        let id = if self.spec.together == 1 { format!("{name}-{first}") } else { format!("{name}-{first}-{}", changes.end) };
         self.post(id, body).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retry_after_is_seconds_or_a_date() {
+        assert_eq!(retry_after("6", 0), Some(Duration::from_secs(6)));
+        assert_eq!(retry_after("Thu, 01 Jan 1970 00:01:00 GMT", 15_000), Some(Duration::from_secs(45)));
+        assert_eq!(retry_after("soon", 0), None);
     }
 }

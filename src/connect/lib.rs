@@ -1,14 +1,17 @@
-//! Connectors: sources (datagen, nexmark, files, Kafka) and sinks (Kafka).
+//! Connectors: sources and sinks.
 //!
-//! A connector is opened by [`open`] with the offsets of the last committed epoch and gives batches with the offsets after them:
+//! A source is opened by [`open`] with the offsets of the last committed epoch and gives batches with the offsets after them:
 //! who stores both in one epoch reads each row exactly once.
 //!
-//! Reading order: this file (the contract), `options` (reading `WITH`),
-//! [`access`] (what paths may name), `pace` (rows per second), [`datagen`], [`nexmark`], [`preload`] (chunks in memory, for benchmarks), `file`, [`kafka`].
+//! Reading order: this file (the contract of sources), `sink` (that of sinks), `connectors` and `encodings` (the registries), `options`
+//! (reading `WITH`), [`access`] (what paths may name), then any connector: [`datagen`], [`nexmark`], [`preload`], `file`, [`kafka`], `http`,
+//! `webhook`.
 
 pub mod access;
 mod common;
+mod connectors;
 pub mod datagen;
+mod encodings;
 mod file;
 mod http;
 pub mod kafka;
@@ -19,30 +22,58 @@ mod pace;
 mod pending;
 pub mod preload;
 mod redact;
-mod registry;
+mod schema_registry;
 mod secrets;
 mod shared;
 mod sink;
+mod sink_format;
 mod webhook;
 
-pub use common::fixed_option;
-pub use messages::{Undecoded, decode_again};
+pub use common::{OnError, needs_reach, throttled};
+pub use connectors::{decode_again, fixed_option, gives_rows_at_once, open, open_sink, reach, reach_sink, validate, validate_sink};
+pub use eddyline_formats::Defaults;
+pub use eddyline_formats::convert::DefaultValues;
+pub use messages::Undecoded;
 pub use redact::Redactor;
-pub use registry::registered_columns;
+pub use schema_registry::registered_columns;
 pub use secrets::Vault;
-pub use sink::{Changes, SinkOpening, SinkWriter, open_sink, reach_sink, validate_sink};
-pub use webhook::webhook_rows;
+pub use sink::{Batching, Changes, SinkOpening, SinkWriter, Written};
+pub use webhook::{is_signed_webhook, webhook_rows};
 
 use arrow::array::RecordBatch;
 use async_trait::async_trait;
-use common::{StrictReader, ThrottledReader, take_limit, take_strict};
-use eddyline_protocol::{ConnectorSpec, ErrorRecord};
-use eddyline_types::{Error, Result, SqlState};
+use eddyline_protocol::ErrorRecord;
+use eddyline_types::{Error, Result};
 use std::collections::BTreeMap;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Where a reader is: by split (a file, a partition, a generator's part), an opaque text.
 pub type Offsets = BTreeMap<String, String>;
+
+/// Whether an entry of [`Offsets`] is a reader's note to itself, not the position of a split.
+pub fn is_note(split: &str) -> bool {
+    split.starts_with('-')
+}
+
+/// Which part of a source a reader is for.
+#[derive(Clone, Default)]
+pub struct ReaderStart {
+    /// Position of the shard. Splits are shared out by their name, so every split has one reader.
+    pub index: u32,
+    /// Number of shards.
+    pub count: u32,
+    /// Those of the job's last committed epoch, of all splits.
+    pub offsets: Offsets,
+    /// For columns that a record has no field for.
+    pub defaults: Defaults,
+}
+
+impl ReaderStart {
+    /// Without defaults.
+    pub fn new(index: u32, count: u32, offsets: Offsets) -> Self {
+        ReaderStart { index, count, offsets, defaults: Defaults::new() }
+    }
+}
 
 /// Bytes of an undecodable record that an error record keeps.
 const MAX_PAYLOAD_BYTES: usize = 8 << 10;
@@ -56,16 +87,18 @@ pub struct SourceBatch {
     pub errors: Vec<ErrorRecord>,
     /// Splits whose offset changed, with the offset after this batch.
     pub offsets: Offsets,
-    /// What each row does: 1 puts it, -1 removes the row of its key. `None`: all are new.
+    /// What each row does, as [`eddyline_protocol::connector::action`] has it. `None`: all are new.
     pub weights: Option<Vec<i64>>,
     /// How far splits reach, as far as it is known: where their offsets will be when nothing waits.
     pub ends: Offsets,
+    /// Why the reader cannot go on at the moment. A batch is given when this changes.
+    pub outage: Option<String>,
 }
 
 impl SourceBatch {
     /// New rows.
     pub fn new(rows: RecordBatch, errors: Vec<ErrorRecord>, offsets: Offsets) -> Self {
-        SourceBatch { rows, errors, offsets, weights: None, ends: Offsets::new() }
+        SourceBatch { rows, errors, offsets, weights: None, ends: Offsets::new(), outage: None }
     }
 }
 
@@ -81,68 +114,9 @@ pub trait SourceReader: Send {
     async fn next(&mut self, max_rows: usize) -> Result<Option<SourceBatch>>;
 }
 
-/// Checks options and columns of a source when it is created; the errors name option and value, with SQLSTATE 22023.
-pub fn validate(spec: &ConnectorSpec) -> Result<()> {
-    if spec.columns.is_empty() {
-        return Err(Error::user(SqlState::INVALID_TABLE_DEFINITION, "a source needs at least one column"));
-    }
-    let mut spec = spec.clone();
-    take_limit(&mut spec, SOURCE_LIMIT)?;
-    take_strict(&mut spec)?;
-    let spec = &spec;
-    match spec.connector.as_str() {
-        "datagen" => datagen::Datagen::parse(spec).map(drop),
-        "nexmark" => nexmark::Nexmark::parse(spec).map(drop),
-        "file" => file::FileSpec::parse(spec).map(drop),
-        "kafka" => kafka::KafkaSpec::parse(spec).map(drop),
-        "webhook" => webhook::WebhookSpec::parse(spec).map(drop),
-        "preload" => preload::check(spec),
-        other => Err(unknown_connector(other, "source", SOURCES)),
-    }
-}
-
-/// Asks what a source reads from whether it is there, as who creates the source would want to know. Takes a few seconds at most.
-pub async fn reach(spec: &ConnectorSpec) -> Result<()> {
-    let mut spec = spec.clone();
-    take_limit(&mut spec, SOURCE_LIMIT)?;
-    take_strict(&mut spec)?;
-    let spec = &spec;
-    match spec.connector.as_str() {
-        "kafka" => kafka::reach(kafka::KafkaSpec::parse(spec)?).await,
-        _ => Ok(()),
-    }
-}
-
-/// Opens the reader of shard `index` of `count`. Splits are shared out by a hash of their name, so every split has one reader.
-/// `offsets` are those of this job's last committed epoch (all splits; those of other shards are ignored).
-pub async fn open(spec: &ConnectorSpec, index: u32, count: u32, offsets: Offsets) -> Result<Box<dyn SourceReader>> {
-    let mut spec = spec.clone();
-    let limit = take_limit(&mut spec, SOURCE_LIMIT)?;
-    let is_strict = take_strict(&mut spec)?;
-    let spec = &spec;
-    let reader: Box<dyn SourceReader> = match spec.connector.as_str() {
-        "datagen" => Box::new(datagen::DatagenReader::new(datagen::Datagen::parse(spec)?, index, count, &offsets)?),
-        "nexmark" => Box::new(nexmark::NexmarkReader::new(nexmark::Nexmark::parse(spec)?, index, count, &offsets)?),
-        "file" => Box::new(file::FileReader::new(file::FileSpec::parse(spec)?, spec.columns.clone(), index, count, offsets)?),
-        "kafka" => Box::new(kafka::shared(spec, index, count, offsets)?),
-        "preload" => Box::new(preload::PreloadReader::new(spec, index, count, &offsets)?),
-        other => return Err(unknown_connector(other, "source", SOURCES)),
-    };
-    let reader = if is_strict { Box::new(StrictReader(reader)) } else { reader };
-    Ok(match limit {
-        Some(limit) => Box::new(ThrottledReader::new(reader, limit, count)),
-        None => reader,
-    })
-}
-
-/// Rows per second that a source gives at most, over all its shards.
-const SOURCE_LIMIT: &str = "source_rate_limit";
-
-const SOURCES: &str = "datagen, file, kafka, nexmark, and webhook for tables";
-
-fn unknown_connector(name: &str, kind: &str, known: &str) -> Error {
-    let message = format!("connector \"{name}\" cannot be a {kind}");
-    Error::user(SqlState::INVALID_PARAMETER_VALUE, message).with_hint(format!("Known connectors of {kind}s: {known}."))
+/// An error as one text, for places that have no room for a hint.
+pub fn with_hint(error: &Error) -> String {
+    error.hint().map_or_else(|| error.to_string(), |hint| format!("{error}. {hint}"))
 }
 
 /// Whether a split belongs to shard `index` of `count`. Generators number their splits, which spreads them evenly.
@@ -169,6 +143,6 @@ fn error_at(position: &serde_json::Value, kind: &str, error: &Error, column: Opt
         payload: payload.map(|p| p[..p.len().min(MAX_PAYLOAD_BYTES)].to_vec()),
         row: None,
         sqlstate: error.sqlstate().0.to_owned(),
-        message: error.to_string(),
+        message: with_hint(error),
     }
 }

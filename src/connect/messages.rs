@@ -1,101 +1,93 @@
 //! FORMAT and ENCODE of connectors that read messages.
 
-use crate::common::{take_limit, take_strict};
+use crate::Defaults;
+use crate::encodings::{self, SchemaOrigin};
 use crate::options::Options;
-use crate::registry::Registry;
-use arrow::array::RecordBatch;
-use eddyline_formats::Columns;
-use eddyline_formats::csv::CsvFormat;
-use eddyline_formats::decoder::{Decoder, Encoding, Format, Op};
+use arrow::array::{BooleanArray, RecordBatch};
+use eddyline_formats::decoder::{DecodeFailure, Decoder, DecoderSettings, Format, KeyFormat, Message, MessageEncoding};
+use eddyline_formats::{Columns, SchemaSource};
 use eddyline_protocol::ConnectorSpec;
+use eddyline_protocol::connector::action;
 use eddyline_types::{Error, Result, SqlState};
+use std::path::Path;
+
+/// Files that one `.proto` file may import, directly or not.
+const MAX_IMPORTS: usize = 1000;
 
 /// How messages are read.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct MessageFormat {
-    format: Format,
-    encoding: Encoding,
-    /// Where schemas are asked for.
-    pub(crate) registry: Option<Registry>,
-    /// The file with the only schema.
-    location: Option<String>,
+    settings: DecoderSettings,
+    pub(crate) schemas: SchemaOrigin,
 }
 
 impl MessageFormat {
-    /// Reads and checks the clause; `filled`: columns that values of messages fill.
+    /// Reads and checks the clause; `filled`: how many columns the values of messages fill.
     pub(crate) fn parse(spec: &ConnectorSpec, filled: usize) -> Result<Self> {
         let refuse = |what: String, hint: &str| Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, what).with_hint(hint));
-        let format = Format::of(&spec.format)?;
+        let (format, name) = (Format::of(&spec.format)?, spec.encode.to_uppercase());
         let mut options = Options::new(&spec.encode_options);
-        let registry = Registry::parse(&mut options)?;
-        let location = options.text("schema.location").map(str::to_owned);
-        let encoding = match spec.encode.as_str() {
-            "json" => Encoding::Json { framed: registry.is_some() },
-            "csv" => {
-                options.flag("without_header", true)?;
-                let (delimiter, quote) = (options.character("delimiter", b',')?, options.character("quote", b'"')?);
-                Encoding::Csv(CsvFormat { header: false, delimiter, quote, null: options.text("null").unwrap_or_default().into() })
-            }
-            "bytes" | "text" if filled != 1 => {
-                return refuse(
-                    format!("ENCODE {} fills one column, not {filled}", spec.encode.to_uppercase()),
-                    "Give one column of type BYTEA or VARCHAR.",
-                );
-            }
-            "bytes" | "text" => Encoding::Bytes,
-            "avro" => Encoding::Avro,
-            "protobuf" => Encoding::Protobuf { message: options.text("message").map(str::to_owned), framed: registry.is_some() },
-            "" => return refuse("messages need an ENCODE clause".into(), "Use ENCODE JSON, CSV, AVRO, PROTOBUF or BYTES."),
-            other => {
-                return refuse(
-                    format!("messages cannot be read as ENCODE {}", other.to_uppercase()),
-                    "Use ENCODE JSON, CSV, AVRO, PROTOBUF or BYTES.",
-                );
-            }
-        };
-        options.finish(&format!("ENCODE {}", spec.encode.to_uppercase()))?;
-        match (&encoding, &registry, &location) {
-            (Encoding::Avro, None, _) => {
-                return refuse(
-                    "ENCODE AVRO needs the registry that has its schemas".into(),
-                    "Add schema.registry = 'http://...' after ENCODE AVRO.",
-                );
-            }
-            (Encoding::Protobuf { .. }, None, None) => {
-                return refuse(
-                    "ENCODE PROTOBUF needs a schema".into(),
-                    "Add schema.location = '/file.desc' or schema.registry = 'http://...' after ENCODE PROTOBUF.",
-                );
-            }
-            (Encoding::Protobuf { .. }, None, Some(_)) | (_, _, None) => {}
-            (_, _, Some(_)) => {
-                return refuse(
-                    format!("ENCODE {} takes no schema.location", spec.encode.to_uppercase()),
-                    "Use schema.registry, or nothing.",
-                );
-            }
+        let (entry, encoding) = encodings::parse(spec, &mut options, "read", |encoding| encoding.read_messages)?;
+        let schemas = SchemaOrigin::parse(spec, entry, &mut options)?;
+        if encoding == MessageEncoding::Bytes && filled != 1 {
+            return refuse(format!("ENCODE {name} fills one column, not {filled}"), "Give one column of type BYTEA or VARCHAR.");
         }
-        if format == Format::Debezium && !matches!(encoding, Encoding::Json { .. } | Encoding::Avro) {
-            return refuse(format!("FORMAT DEBEZIUM cannot be read as ENCODE {}", spec.encode.to_uppercase()), "Use ENCODE JSON or AVRO.");
+        let mut settings = DecoderSettings { has_registry: schemas.registry.is_some(), ..DecoderSettings::new(format, encoding) };
+        if format != Format::Plain {
+            let formats = [("auto", KeyFormat::Auto), ("text", KeyFormat::Text), ("integer", KeyFormat::Integer)];
+            settings.key = options.choice("key.format", &formats)?.unwrap_or_default();
         }
-        Ok(MessageFormat { format, encoding, registry, location })
+        if format == Format::Debezium {
+            if !matches!(settings.encoding, MessageEncoding::Json(_)) && schemas.kind != Some("AVRO") {
+                return refuse(format!("FORMAT DEBEZIUM cannot be read as ENCODE {name}"), "Use ENCODE JSON or AVRO.");
+            }
+            options.text("unavailable.value.placeholder").into_iter().for_each(|text| text.clone_into(&mut settings.placeholder));
+        }
+        encodings::finish(spec, options)?;
+        Ok(MessageFormat { settings, schemas })
     }
 
-    /// A decoder for the first `filled` columns.
-    pub(crate) fn decoder(&self, spec: &ConnectorSpec, filled: usize) -> Result<Decoder> {
-        let mut decoder = Decoder::new(self.format, self.encoding.clone(), &spec.columns[..filled], spec.key.clone());
-        if let Some(path) = &self.location {
-            let path = path.strip_prefix("file://").unwrap_or(path);
-            let bytes =
-                std::fs::read(path).map_err(|e| Error::user(SqlState::IO_ERROR, format!("the schema {path} cannot be read: {e}")))?;
-            decoder.learn(None, Ok(&bytes));
+    /// A decoder into these columns.
+    pub(crate) fn decoder(&self, columns: Columns) -> Result<Decoder> {
+        let mut decoder = Decoder::new(self.settings.clone(), columns);
+        if let Some(schema) = self.schemas.read_location()? {
+            decoder.set_schema(&schema)?;
         }
         Ok(decoder)
     }
+}
 
-    /// Whether what schemas say is Protobuf.
-    pub(crate) fn is_protobuf(&self) -> bool {
-        matches!(self.encoding, Encoding::Protobuf { .. })
+impl SchemaOrigin {
+    /// The schema of `schema.location`, with the files that it imports from its folder.
+    pub(crate) fn read_location(&self) -> Result<Option<SchemaSource>> {
+        let (Some(kind), Some(location)) = (self.kind, &self.location) else { return Ok(None) };
+        let path = Path::new(location.strip_prefix("file://").unwrap_or(location));
+        let read = |path: &Path| {
+            std::fs::read(path).map_err(|e| Error::user(SqlState::IO_ERROR, format!("the schema {} cannot be read: {e}", path.display())))
+        };
+        let mut source = SchemaSource::new(kind, read(path)?);
+        // Errors quote the text, and anybody may name a file: only one that is called a schema is parsed as text.
+        let is_named = |path: &Path, extension: &str| path.extension().is_some_and(|own| own == extension);
+        let is_descriptor = kind == "PROTOBUF" && eddyline_formats::protobuf::is_descriptor(&source.bytes);
+        if !is_descriptor && !is_named(path, if kind == "AVRO" { "avsc" } else { "proto" }) {
+            return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("{location} is no schema file"))
+                .with_hint("Name an .avsc file, a .proto file, or a descriptor from protoc --include_imports --descriptor_set_out."));
+        }
+        let mut wanted =
+            if kind == "PROTOBUF" && !is_descriptor { eddyline_formats::protobuf::imports(&source.bytes)? } else { Vec::new() };
+        while let Some(name) = wanted.pop() {
+            if source.references.len() < MAX_IMPORTS
+                && is_named(Path::new(&name), "proto")
+                && source.references.iter().all(|(n, _)| *n != name)
+            {
+                // An import is relative to the root of the schemas, which is this file's folder or one above it.
+                let found = path.ancestors().skip(1).map(|folder| folder.join(&name)).find(|file| file.is_file());
+                let text = read(&found.unwrap_or_else(|| path.with_file_name(&name)))?;
+                wanted.extend(eddyline_formats::protobuf::imports(&text)?);
+                source.references.push((name, text));
+            }
+        }
+        Ok(Some(source))
     }
 }
 
@@ -108,47 +100,38 @@ pub struct Undecoded {
 }
 
 impl Undecoded {
-    /// Whether more than is kept was there.
-    pub(crate) fn is_cut(&self) -> bool {
-        self.payload.len() >= crate::MAX_PAYLOAD_BYTES
-    }
-
-    pub(crate) fn cut() -> Error {
-        Error::user(SqlState::LIMIT_EXCEEDED, "only the first bytes of the message were kept")
+    /// Its bytes, if all were kept.
+    pub(crate) fn whole(&self) -> Result<&[u8]> {
+        if self.payload.len() >= crate::MAX_PAYLOAD_BYTES {
+            return Err(Error::user(SqlState::LIMIT_EXCEEDED, "only the first bytes of the message were kept"));
+        }
+        Ok(&self.payload)
     }
 }
 
 /// Error records that are rows of these columns now, and why the others are none.
-pub async fn decode_again(spec: &ConnectorSpec, messages: &[Undecoded]) -> Result<(RecordBatch, Vec<Error>)> {
-    let mut spec = spec.clone();
-    take_limit(&mut spec, crate::SOURCE_LIMIT)?;
-    take_strict(&mut spec)?;
-    if spec.connector == "file" && spec.encode == "csv" {
-        return crate::file::again::decode(&spec, messages).await;
-    }
-    let encode = if spec.encode == "ndjson" { "json" } else { &spec.encode };
-    let spec = ConnectorSpec { encode: encode.to_owned(), ..spec.clone() };
-    let format = MessageFormat::parse(&spec, spec.columns.len())?;
-    if format.registry.is_some() || spec.connector == "file" && encode != "json" {
-        return Err(Error::unsupported(format!("messages of ENCODE {} cannot be replayed", encode.to_uppercase()))
-            .with_hint("Their payloads are in eddy_catalog.errors."));
-    }
-    let mut decoder = format.decoder(&spec, spec.columns.len())?;
-    let (mut columns, mut refused) = (Columns::new(&spec.columns)?, Vec::new());
-    for message in messages {
-        let decoded = if message.is_cut() {
-            Err(Undecoded::cut())
-        } else {
-            decoder.decode(None, Some(&message.payload), columns.columns_mut()).map_err(|(e, _)| e)
-        };
-        match decoded {
-            Ok(Op::Put) => columns.end_row(),
-            Ok(Op::Delete | Op::Nothing) => columns.abandon_row(),
-            Err(error) => {
-                columns.abandon_row();
-                refused.push(error);
+pub(crate) async fn replay(spec: &ConnectorSpec, defaults: &Defaults, records: &[Undecoded]) -> Result<(RecordBatch, Vec<Error>)> {
+    let format = MessageFormat::parse(spec, spec.columns.len())?;
+    let (mut decoder, mut refused) = (format.decoder(Columns::of_source(spec, defaults, &[]))?, Vec::new());
+    for record in records {
+        loop {
+            let decoded = record.whole().map_err(DecodeFailure::from);
+            match (
+                decoded.and_then(|value| decoder.decode(&Message { value: Some(value), ..Message::default() })),
+                &format.schemas.registry,
+            ) {
+                (Err(DecodeFailure::UnknownSchema(id)), Some(registry)) => {
+                    decoder.learn(id, registry.schema(id, format.schemas.kind).await?)
+                }
+                (Err(DecodeFailure::Rejected((error, _))), _) => break refused.push(error),
+                (Ok(_) | Err(DecodeFailure::UnknownSchema(_)), _) => break,
             }
         }
     }
-    Ok((columns.finish()?, refused))
+    let (rows, actions) = decoder.columns.finish_changes()?;
+    let Some(actions) = actions else { return Ok((rows, refused)) };
+    let is_insert: BooleanArray = actions.iter().map(|one| Some(*one == action::PUT)).collect();
+    let partial = || Error::unsupported("a delete, or an update without all its values, cannot be replayed");
+    refused.extend(std::iter::repeat_with(partial).take(is_insert.false_count()));
+    Ok((arrow::compute::filter_record_batch(&rows, &is_insert)?, refused))
 }

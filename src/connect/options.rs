@@ -57,8 +57,15 @@ impl<'a> Options<'a> {
     pub(crate) fn flag(&mut self, name: &str, default: bool) -> Result<bool> {
         match self.text(name) {
             None => Ok(default),
-            Some(text) => eddyline_formats::parse::boolean(text.as_bytes()).map_err(|_| invalid(name, text, "true or false")),
+            Some(text) => eddyline_types::value_parse::parse_bool(text).map_err(|_| invalid(name, text, "true or false")),
         }
+    }
+
+    /// One of some words, or nothing.
+    pub(crate) fn choice<T: Copy>(&mut self, name: &str, choices: &[(&str, T)]) -> Result<Option<T>> {
+        let Some(text) = self.text(name) else { return Ok(None) };
+        let found = choices.iter().find(|(word, _)| word.eq_ignore_ascii_case(text)).map(|(_, value)| Some(*value));
+        found.ok_or_else(|| invalid(name, text, &choices.iter().map(|(word, _)| format!("'{word}'")).collect::<Vec<_>>().join(", ")))
     }
 
     /// A length of time such as `10s`, `2h 37min`, `1 day`.

@@ -123,10 +123,10 @@ mod tests {
         crate::validate(&spec).unwrap();
         let mut rows = 0;
         for index in 0..2 {
-            let mut reader = crate::open(&spec, index, 2, Offsets::new()).await.unwrap();
+            let mut reader = crate::open(&spec, crate::ReaderStart::new(index, 2, Offsets::new())).unwrap();
             let first = reader.next(1).await.unwrap().unwrap();
             rows += first.rows.num_rows();
-            let mut reader = crate::open(&spec, index, 2, first.offsets).await.unwrap();
+            let mut reader = crate::open(&spec, crate::ReaderStart::new(index, 2, first.offsets)).unwrap();
             while let Some(batch) = reader.next(1).await.unwrap() {
                 rows += batch.rows.num_rows();
             }

@@ -1,6 +1,6 @@
 //! Keeps the values of secrets out of a connector's errors, which reach clients, the catalog and the log.
 
-use crate::{Changes, SinkWriter, SourceBatch, SourceReader};
+use crate::{Batching, Changes, SinkWriter, SourceBatch, SourceReader, Written};
 use async_trait::async_trait;
 use eddyline_protocol::ConnectorSpec;
 use eddyline_protocol::catalog::secret_name;
@@ -38,16 +38,18 @@ impl Redactor {
 
     /// The result, with no secret in its error.
     pub fn result<T>(&self, result: Result<T>) -> Result<T> {
-        result.map_err(|error| {
-            let mut redacted = Error::new(error.kind(), error.sqlstate(), self.text(error.message()));
-            if let Some(detail) = error.detail() {
-                redacted = redacted.with_detail(self.text(detail));
-            }
-            if let Some(hint) = error.hint() {
-                redacted = redacted.with_hint(self.text(hint));
-            }
-            redacted
-        })
+        result.map_err(|error| self.error(&error))
+    }
+
+    fn error(&self, error: &Error) -> Error {
+        let mut redacted = Error::new(error.kind(), error.sqlstate(), self.text(error.message()));
+        if let Some(detail) = error.detail() {
+            redacted = redacted.with_detail(self.text(detail));
+        }
+        if let Some(hint) = error.hint() {
+            redacted = redacted.with_hint(self.text(hint));
+        }
+        redacted
     }
 
     /// Redacts the errors of a reader, including that of opening it.
@@ -78,21 +80,30 @@ impl SourceReader for Redacted<Box<dyn SourceReader>> {
         for record in batch.iter_mut().flat_map(|batch| &mut batch.errors) {
             record.message = self.redactor.text(&record.message);
         }
+        for outage in batch.iter_mut().flat_map(|batch| &mut batch.outage) {
+            *outage = self.redactor.text(outage);
+        }
         Ok(batch)
     }
 }
 
 #[async_trait]
 impl SinkWriter for Redacted<Box<dyn SinkWriter>> {
-    async fn position(&mut self) -> Result<Option<i64>> {
-        self.redactor.result(self.inner.position().await)
+    async fn position(&mut self, first: i64) -> Result<Option<i64>> {
+        self.redactor.result(self.inner.position(first).await)
     }
 
-    fn most(&self) -> usize {
-        self.inner.most()
+    fn batching(&self) -> Batching {
+        self.inner.batching()
     }
 
-    async fn write(&mut self, changes: Changes) -> Result<()> {
-        self.redactor.result(self.inner.write(changes).await)
+    async fn write(&mut self, changes: Changes) -> Result<Written> {
+        let mut written = self.redactor.result(self.inner.write(changes).await)?;
+        match &mut written {
+            Written::All => {}
+            Written::RejectedRows(rows) => rows.iter_mut().for_each(|(_, error)| *error = self.redactor.error(error)),
+            Written::RejectedBatch(error) | Written::Later(_, error) | Written::Stopped(error) => *error = self.redactor.error(error),
+        }
+        Ok(written)
     }
 }

@@ -14,6 +14,8 @@ use std::sync::{Arc, LazyLock, OnceLock, Weak};
 
 /// Bytes of rows that are kept for slower members; who is further behind reads by itself.
 const MOST_BYTES: usize = 64 << 20;
+/// What a link costs without its rows.
+const LINK_BYTES: usize = 1024;
 /// Messages before a link of the chain at which a member that reads by itself aims for it.
 const NEAR: u64 = 200_000;
 
@@ -77,7 +79,7 @@ impl Chain {
         let mut last = self.last.lock();
         let mut offsets = last.offsets.clone();
         offsets.extend(batch.offsets.iter().map(|(split, offset)| (split.clone(), offset.clone())));
-        let bytes = last.bytes + batch.rows.get_array_memory_size();
+        let bytes = last.bytes + batch.rows.get_array_memory_size() + LINK_BYTES;
         let link = Arc::new(Link { batch: Some(batch), offsets, bytes, next: OnceLock::new() });
         // Only who holds the reader appends, and to the last link: it has no next one.
         let _ = last.next.set(link.clone());
@@ -114,14 +116,19 @@ enum Way {
     Alone(Box<dyn Bounded>, Option<(Arc<Chain>, Arc<Link>)>),
 }
 
+/// The offsets of splits, without a reader's notes.
+fn positions(offsets: &Offsets) -> impl Iterator<Item = (&String, &String)> {
+    offsets.iter().filter(|(split, _)| !crate::is_note(split))
+}
+
 /// Whether all splits are at or before other offsets, and by how much together.
 fn distance(from: &Offsets, to: &Offsets) -> Option<u64> {
     let mut sum = 0u64;
-    for (split, end) in to {
+    for (split, end) in positions(to) {
         let (end, at) = (end.parse::<u64>().ok()?, from.get(split)?.parse::<u64>().ok()?);
         sum = sum.saturating_add(end.checked_sub(at)?);
     }
-    (from.len() == to.len()).then_some(sum)
+    (positions(from).count() == positions(to).count()).then_some(sum)
 }
 
 impl SharedReader {
@@ -139,7 +146,7 @@ impl SharedReader {
         if let Some(chain) = chains.get(key).and_then(Weak::upgrade) {
             let last = chain.last.lock().clone();
             // Without offsets nobody knows yet where the source begins.
-            if last.offsets == *offsets && (last.batch.is_some() || !offsets.is_empty()) {
+            if positions(&last.offsets).eq(positions(offsets)) && (last.batch.is_some() || !offsets.is_empty()) {
                 let place = chain.join(last);
                 return Ok(Way::With(chain, place));
             }
@@ -170,7 +177,7 @@ impl SharedReader {
     /// Goes over to the chain at the link that was aimed for.
     fn arrive(&mut self) {
         if let Way::Alone(_, Some((chain, link))) = &self.way
-            && link.offsets == self.offsets
+            && positions(&link.offsets).eq(positions(&self.offsets))
         {
             let place = chain.join(link.clone());
             self.way = Way::With(chain.clone(), place);

@@ -3,18 +3,12 @@
 //! The engine keeps changes in a log and gives them to a [`SinkWriter`] after they were committed, in order, again after any failure: a writer only has to
 //! take them for good, and to know up to which position it did.
 
-use crate::common::{ThrottledWriter, take_limit};
-use crate::{http, kafka, unknown_connector};
 use arrow::array::{Int16Array, RecordBatch};
 use async_trait::async_trait;
 use eddyline_protocol::ConnectorSpec;
 use eddyline_protocol::plan::{SinkMode, change};
-use eddyline_types::{ObjectId, Result};
-
-const SINKS: &str = "blackhole, http, kafka";
-
-/// Rows per second that a target is given at most.
-const SINK_LIMIT: &str = "sink_rate_limit";
+use eddyline_types::{Error, ObjectId, Result};
+use std::time::Duration;
 
 /// What is needed to open a writer.
 #[derive(Clone, Debug)]
@@ -43,6 +37,13 @@ pub struct Changes {
 }
 
 impl Changes {
+    /// A row as a JSON object.
+    pub fn row_json(&self, row: usize) -> String {
+        let mut json = Vec::new();
+        eddyline_formats::json_rows::JsonRows::new(&self.rows.slice(row, 1)).write_object(0, &mut json);
+        String::from_utf8_lossy(&json).into_owned()
+    }
+
     /// About `rows` changes from one on; the two versions of a row stay together.
     pub fn part(&self, from: usize, rows: usize) -> Changes {
         let mut to = from.saturating_add(rows.max(1)).min(self.kinds.len());
@@ -54,56 +55,58 @@ impl Changes {
     }
 }
 
+/// How a writer wants its changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Batching {
+    /// At most so many at once.
+    pub rows: usize,
+    /// Fewer wait so long for more.
+    pub linger: Duration,
+    /// The next batch must end exactly here, however large it is: it repeats one that may be written in part.
+    pub exact_end: Option<i64>,
+}
+
+impl Default for Batching {
+    fn default() -> Self {
+        Batching { rows: 100_000, linger: Duration::ZERO, exact_end: None }
+    }
+}
+
+/// What a target said to some changes. Unless it took all, it took none, or it does not mind getting them again.
+#[derive(Debug)]
+pub enum Written {
+    /// It has them for good, with their end if it keeps positions.
+    All,
+    /// It will never take these, by their positions in the batch, ascending.
+    RejectedRows(Vec<(usize, Error)>),
+    /// It will never take one or more of them, and does not say which.
+    RejectedBatch(Error),
+    /// It asks for a pause of at least so long.
+    Later(Duration, Error),
+    /// Nothing is to be sent until the user has acted.
+    Stopped(Error),
+}
+
 /// Takes the changes of one sink to its target.
 #[async_trait]
 pub trait SinkWriter: Send {
     /// The position after the last change that the target took for good; `None`: it does not keep it, and may be given changes twice.
-    async fn position(&mut self) -> Result<Option<i64>>;
+    /// Changes before `first` are known to be delivered, and cannot be given again.
+    async fn position(&mut self, first: i64) -> Result<Option<i64>>;
 
-    /// So many changes the target takes all or none of: no more are given at once.
-    fn most(&self) -> usize {
-        usize::MAX
+    /// How the next batch is to be made.
+    fn batching(&self) -> Batching {
+        Batching::default()
     }
 
-    /// Returns when the target has taken the changes for good, with their end if it keeps positions. After an error the writer is dropped, and another one asked
-    /// for its position.
-    async fn write(&mut self, changes: Changes) -> Result<()>;
+    /// Writes all changes but those that are [`change::SKIPPED`]. After an error the outcome is unknown: the writer is dropped, and another
+    /// one is asked for its position.
+    async fn write(&mut self, changes: Changes) -> Result<Written>;
 }
 
-/// Checks options and columns of a sink when it is created; the errors name option and value, with SQLSTATE 22023.
-pub fn validate_sink(spec: &ConnectorSpec) -> Result<()> {
-    let mut spec = spec.clone();
-    take_limit(&mut spec, SINK_LIMIT)?;
-    let spec = &spec;
-    match spec.connector.as_str() {
-        "blackhole" => crate::options::Options::new(&spec.options).finish("connector \"blackhole\""),
-        "http" => http::HttpSinkSpec::parse(spec).map(drop),
-        "kafka" => kafka::KafkaSinkSpec::parse(spec).map(drop),
-        other => Err(unknown_connector(other, "sink", SINKS)),
+/// Marks the options that the planner reads as known.
+pub(crate) fn planner_options(options: &mut crate::options::Options<'_>) {
+    for name in ["primary_key", "force_append_only", "type"] {
+        options.text(name);
     }
-}
-
-/// Asks the target whether it is there and takes what the sink will send, as who creates it would want to know. Takes a few seconds at most.
-pub async fn reach_sink(spec: &ConnectorSpec) -> Result<()> {
-    let mut spec = spec.clone();
-    take_limit(&mut spec, SINK_LIMIT)?;
-    let spec = &spec;
-    match spec.connector.as_str() {
-        "kafka" => kafka::reach_sink(kafka::KafkaSinkSpec::parse(spec)?).await,
-        _ => Ok(()),
-    }
-}
-
-/// Opens the writer of a sink.
-pub async fn open_sink(mut opening: SinkOpening) -> Result<Box<dyn SinkWriter>> {
-    let limit = take_limit(&mut opening.spec, SINK_LIMIT)?;
-    let writer: Box<dyn SinkWriter> = match opening.spec.connector.as_str() {
-        "http" => Box::new(http::HttpWriter::open(opening)?),
-        "kafka" => Box::new(kafka::KafkaWriter::open(opening).await?),
-        other => return Err(unknown_connector(other, "sink", SINKS)),
-    };
-    Ok(match limit {
-        Some(limit) => Box::new(ThrottledWriter::new(writer, limit)),
-        None => writer,
-    })
 }

@@ -6,14 +6,18 @@ use crate::messages::MessageFormat;
 use crate::options::{Options, invalid};
 use arrow::array::RecordBatch;
 use eddyline_env::clock;
-use eddyline_formats::columns::check_nested_types;
-use eddyline_formats::{Columns, base64, json};
+use eddyline_formats::convert::Binding;
+use eddyline_formats::json::{self, JsonOptions, JsonReader};
+use eddyline_formats::{Columns, Datum, Defaults, base64, hexadecimal};
 use eddyline_protocol::ConnectorSpec;
 use eddyline_types::{Error, Result, SqlState};
 use ring::hmac;
 
 /// Age after which a signed request may have been recorded by somebody else.
 const OLDEST_SECONDS: u64 = 300;
+
+/// Bytes of the shortest key that is taken for Base64 without its prefix.
+const SHORTEST_KEY: usize = 12;
 
 /// How a request proves who sent it.
 #[derive(Clone, Debug, PartialEq)]
@@ -41,12 +45,12 @@ enum Scheme {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct WebhookSpec {
     signature: Option<Signature>,
+    json: JsonOptions,
 }
 
 impl WebhookSpec {
     /// Reads and checks the options.
     pub(crate) fn parse(spec: &ConnectorSpec) -> Result<Self> {
-        check_nested_types(&spec.columns)?;
         if !matches!(spec.format.as_str(), "" | "plain") || !matches!(spec.encode.as_str(), "" | "json" | "bytes") {
             return Err(Error::user(
                 SqlState::INVALID_PARAMETER_VALUE,
@@ -56,6 +60,7 @@ impl WebhookSpec {
         if spec.encode == "bytes" {
             MessageFormat::parse(spec, spec.columns.len())?;
         }
+        let json = crate::encodings::json_options(&mut Options::new(&spec.encode_options))?;
         let mut options = Options::new(&spec.options);
         let header = options.text("signature.header");
         let prefix = options.text("signature.prefix").unwrap_or_default().to_owned();
@@ -82,7 +87,7 @@ impl WebhookSpec {
                 return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, "signature.header and signature.secret belong together"));
             }
         };
-        Ok(WebhookSpec { signature })
+        Ok(WebhookSpec { signature, json })
     }
 
     fn check<'h>(&self, header: impl Fn(&str) -> Option<&'h str>, body: &[u8]) -> Result<()> {
@@ -101,13 +106,13 @@ impl WebhookSpec {
             Scheme::Standard => {
                 let (id, seconds) = header("webhook-id").zip(header("webhook-timestamp")).ok_or_else(|| refused("it has no id or time"))?;
                 let now = clock::unix_millis() / 1000;
-                if seconds.parse::<u64>().is_ok_and(|s| s.abs_diff(now) > OLDEST_SECONDS) {
+                if !seconds.parse::<u64>().is_ok_and(|s| s.abs_diff(now) <= OLDEST_SECONDS) {
                     return Err(refused("it is too old, or from the future"));
                 }
-                let key = hmac::Key::new(hmac::HMAC_SHA256, &standard_secret(&wanted.secret));
+                let keys: Vec<_> = standard_keys(&wanted.secret).iter().map(|key| hmac::Key::new(hmac::HMAC_SHA256, key)).collect();
                 let signed = [format!("{id}.{seconds}.").as_bytes(), body].concat();
                 let tags = given.split(' ').filter_map(|s| s.strip_prefix("v1,")).filter_map(base64);
-                tags.into_iter().any(|tag| hmac::verify(&key, &signed, &tag).is_ok())
+                tags.into_iter().any(|tag| keys.iter().any(|key| hmac::verify(key, &signed, &tag).is_ok()))
             }
             Scheme::Sha256 | Scheme::Sha1 => {
                 let algorithm = if wanted.scheme == Scheme::Sha1 { hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY } else { hmac::HMAC_SHA256 };
@@ -120,27 +125,62 @@ impl WebhookSpec {
     }
 }
 
-/// The key of a secret: Base64 behind `whsec_`, or the text itself.
-pub(crate) fn standard_secret(secret: &str) -> Vec<u8> {
-    secret.strip_prefix("whsec_").and_then(base64).unwrap_or_else(|| secret.as_bytes().to_vec())
+/// The keys that a secret can stand for: the Base64 behind `whsec_`. Without that prefix it is the text itself, and for the standard's
+/// libraries its Base64.
+pub(crate) fn standard_keys(secret: &str) -> Vec<Vec<u8>> {
+    match secret.strip_prefix("whsec_").and_then(base64) {
+        Some(key) => vec![key],
+        None => [secret.as_bytes().to_vec()].into_iter().chain(base64(secret).filter(|key| key.len() >= SHORTEST_KEY)).collect(),
+    }
 }
 
-fn hexadecimal(text: &str) -> Option<Vec<u8>> {
-    let digits: Option<Vec<u8>> = text.chars().map(|c| c.to_digit(16).map(|d| d as u8)).collect();
-    digits.filter(|d| d.len().is_multiple_of(2)).map(|d| d.chunks(2).map(|pair| pair[0] << 4 | pair[1]).collect())
+/// Whether a table's requests prove their sender by a signature, and so need no login.
+pub fn is_signed_webhook(spec: &ConnectorSpec) -> bool {
+    spec.is_pushed() && spec.options.contains_key("signature.secret")
 }
 
-/// The rows of a request: a JSON object, or an array of them; or its bytes as they are. An error says what is wrong with the request; nothing of it is to be kept then.
-pub fn webhook_rows<'h>(spec: &ConnectorSpec, header: impl Fn(&str) -> Option<&'h str>, body: &[u8]) -> Result<RecordBatch> {
-    WebhookSpec::parse(spec)?.check(header, body)?;
-    let mut columns = Columns::new(&spec.columns)?;
+/// The rows of a request: a JSON object, an array of them, a form, or its bytes as they are. They lack the columns that have a default and
+/// that no object names. An error says what is wrong with the request; nothing of it is to be kept then.
+pub fn webhook_rows<'h>(
+    spec: &ConnectorSpec,
+    defaults: &Defaults,
+    header: impl Fn(&str) -> Option<&'h str>,
+    body: &[u8],
+) -> Result<RecordBatch> {
+    let webhook = WebhookSpec::parse(&crate::common::of_source(spec)?.own)?;
+    webhook.check(&header, body)?;
     if spec.encode == "bytes" {
-        columns.columns_mut()[0].append_bytes(body)?;
-        columns.end_row();
-    } else {
-        json::decode_all(body, &mut columns)?;
+        let mut columns = Columns::new(&spec.columns, defaults);
+        columns.append(|row| row.set(0, &Datum::Bytes(body.into()))).map_err(|(error, _)| error)?;
+        return columns.finish();
+    }
+    // curl calls JSON a form unless it is told otherwise.
+    let is_json = matches!(json::text(body)?.trim_start().as_bytes().first(), Some(b'{' | b'['));
+    let is_form = !is_json && header("content-type").is_some_and(|kind| kind.starts_with("application/x-www-form-urlencoded"));
+    let form = is_form.then(|| form_as_json(body));
+    let (mut reader, names) = (JsonReader::new(webhook.json), Columns::new(&spec.columns, defaults).names().to_vec());
+    let records = json::elements(form.as_deref().map_or_else(|| json::text(body), Ok)?)?;
+    let records = records.into_iter().filter_map(|text| reader.open(text.as_bytes(), &names).transpose()).collect::<Result<Vec<_>>>()?;
+    let keys: Vec<String> =
+        records.iter().flat_map(|record| record.keys()).collect::<std::collections::BTreeSet<_>>().into_iter().collect();
+    let binding = Binding::new(&keys, &[], &names);
+    let is_wanted =
+        |at: &usize| spec.columns[*at].default.is_none() || binding.source_of(*at).is_some() || binding.matched() == 0 && *at == 0;
+    let wanted: Vec<_> = (0..names.len()).filter(is_wanted).map(|at| spec.columns[at].clone()).collect();
+    let mut columns = Columns::new(&wanted, defaults);
+    for (at, record) in records.iter().enumerate() {
+        columns.append(|row| record.fill(row)).map_err(|(error, _)| error.context(format_args!("row {}", at + 1)))?;
     }
     columns.finish()
+}
+
+/// GitHub and Slack put their JSON into the field `payload`. Any other form is an object of its fields.
+fn form_as_json(body: &[u8]) -> String {
+    let fields: Vec<_> = form_urlencoded::parse(body).collect();
+    match fields.as_slice() {
+        [(name, json)] if name == "payload" => json.to_string(),
+        _ => serde_json::Value::from_iter(fields).to_string(),
+    }
 }
 
 #[cfg(test)]
@@ -148,6 +188,10 @@ mod tests {
     use super::*;
     use arrow::datatypes::DataType;
     use eddyline_protocol::ColumnDef;
+
+    fn webhook_rows<'h>(spec: &ConnectorSpec, header: impl Fn(&str) -> Option<&'h str>, body: &[u8]) -> Result<RecordBatch> {
+        super::webhook_rows(spec, &Defaults::new(), header, body)
+    }
 
     fn spec(options: &[(&str, &str)]) -> ConnectorSpec {
         ConnectorSpec {

@@ -1,65 +1,26 @@
 //! Messages to changes of rows, by FORMAT and ENCODE of a source.
 //!
-//! A message has a key and a value. PLAIN: the value is a new row. UPSERT: it is the newest row of its key, and without a value the key is gone. DEBEZIUM: it tells what happened to a
-//! row. Decoders append the fields that they find to their columns; what is missing comes from the message's key, or is NULL.
+//! A message has a key and a value. PLAIN: the value is a new row. UPSERT: it is the newest row of its key, and a tombstone deletes that.
+//! DEBEZIUM: it is a change event. Key columns that the value lacks come from the message key.
 
-use crate::avro::{AvroSchema, Prepared};
-use crate::columns::{Column, Ticks};
-use crate::csv::{CsvDecoder, CsvFormat, Split};
-use crate::json::{self, Meaning, Reading};
-use crate::protobuf::Protobuf;
-use eddyline_protocol::ColumnDef;
+pub use crate::debezium::UNAVAILABLE;
+pub use crate::key::KeyFormat;
+
+use crate::avro::{AvroReader, AvroRecord, AvroSchema};
+use crate::convert::{Columns, Datum, Problem, Row, of_record};
+use crate::csv::{CsvDecoder, CsvFormat};
+use crate::debezium::{self, ChangeEvent, Operation, Placeholder};
+use crate::json::{JsonOptions, JsonReader, JsonRecord, Producer};
+use crate::protobuf::{ProtobufReader, ProtobufSchema};
+use crate::{SchemaSource, key};
 use eddyline_types::{Error, Result, SqlState};
 use std::collections::BTreeMap;
-use std::sync::Arc;
-
-/// Why a message is no row, and the column that it fails at.
-pub type Problem = (Error, Option<String>);
-
-/// Where fields go.
-pub struct Target<'a> {
-    /// All columns that messages fill.
-    pub columns: &'a mut [Column],
-    /// The others are left alone.
-    pub only: Option<&'a [usize]>,
-}
-
-impl Target<'_> {
-    pub(crate) fn wants(&self, column: usize) -> bool {
-        self.only.is_none_or(|only| only.contains(&column))
-    }
-}
-
-/// What a message does.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Op {
-    /// A row is new or replaces that of its key.
-    Put,
-    /// The row of a key is gone.
-    Delete,
-    /// Nothing to any row.
-    Nothing,
-}
-
-impl Op {
-    pub(crate) fn of_debezium(op: &[u8]) -> Result<Self> {
-        match op {
-            b"c" | b"u" | b"r" => Ok(Op::Put),
-            b"d" => Ok(Op::Delete),
-            // Messages in the log of the source that concern no table.
-            b"m" => Ok(Op::Nothing),
-            other => {
-                let message = format!("operation \"{}\" of a change is not followed", String::from_utf8_lossy(other));
-                Err(Error::unsupported(message))
-            }
-        }
-    }
-}
 
 /// What messages say of rows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Format {
+    #[default]
     Plain,
     Upsert,
     Debezium,
@@ -78,272 +39,369 @@ impl Format {
     }
 }
 
-/// How messages are written.
+/// How the values of messages are written.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Encoding {
-    /// Objects; `framed`: behind the number of their schema in a registry.
-    Json { framed: bool },
+pub enum MessageEncoding {
+    /// Objects.
+    Json(JsonOptions),
     /// One record without a header.
     Csv(CsvFormat),
     /// Bytes or text as they are, into the only column.
     Bytes,
-    /// Records behind the number of their schema.
-    Avro,
-    /// Messages of this name; `framed`: behind the number of their schema, else of one descriptor.
-    Protobuf { message: Option<String>, framed: bool },
+    /// Avro or Protobuf, as the schema says. `message` names the Protobuf type.
+    Schema {
+        /// The full name.
+        message: Option<String>,
+    },
 }
 
-impl Encoding {
-    /// Whether a schema has to be known for each message.
-    pub fn is_framed(&self) -> bool {
-        matches!(self, Encoding::Avro | Encoding::Protobuf { framed: true, .. })
+/// All that a decoder is told.
+#[derive(Clone, Debug, PartialEq)]
+pub struct DecoderSettings {
+    /// FORMAT.
+    pub format: Format,
+    /// ENCODE.
+    pub encoding: MessageEncoding,
+    /// Messages start with the ID of a schema that [`Decoder::learn`] can be told.
+    pub has_registry: bool,
+    /// How keys are written.
+    pub key: KeyFormat,
+    /// Debezium's `unavailable.value.placeholder`.
+    pub placeholder: String,
+}
+
+impl DecoderSettings {
+    /// With the defaults.
+    pub fn new(format: Format, encoding: MessageEncoding) -> Self {
+        DecoderSettings { format, encoding, has_registry: false, key: KeyFormat::Auto, placeholder: UNAVAILABLE.to_owned() }
     }
 }
 
-#[derive(Clone)]
-enum Schema {
-    Avro(Arc<Prepared>),
-    Protobuf(Arc<Protobuf>),
-    /// The registry does not have it.
-    Unknown(Error),
+/// One message.
+#[derive(Clone, Copy, Default)]
+pub struct Message<'a> {
+    /// Its key.
+    pub key: Option<&'a [u8]>,
+    /// Its value; none in a tombstone.
+    pub value: Option<&'a [u8]>,
+    /// Fills the columns of INCLUDE.
+    pub metadata: Option<&'a dyn Fn(&mut Row<'_>) -> Result<(), Problem>>,
+    /// All messages of the source are in one order, so a TRUNCATE has a place among them.
+    pub is_ordered: bool,
+}
+
+/// Why a message was not decoded.
+#[derive(Debug)]
+pub enum DecodeFailure {
+    /// It is no row.
+    Rejected(Problem),
+    /// The decoder has to learn this schema first.
+    UnknownSchema(u32),
+}
+
+impl From<Problem> for DecodeFailure {
+    fn from(problem: Problem) -> Self {
+        DecodeFailure::Rejected(problem)
+    }
+}
+
+impl From<Error> for DecodeFailure {
+    fn from(error: Error) -> Self {
+        DecodeFailure::Rejected(of_record(error))
+    }
+}
+
+enum WriterSchema {
+    Avro(AvroReader),
+    Protobuf(ProtobufReader),
+    Json,
+}
+
+/// A row as it stands in a message.
+enum Record<'a> {
+    Json(JsonRecord<'a>),
+    Avro(AvroRecord<'a>),
+    Protobuf(&'a ProtobufReader, usize, &'a [u8]),
+    Csv(&'a [u8]),
+    Bytes(&'a [u8]),
 }
 
 /// Decodes the messages of one source.
 pub struct Decoder {
-    format: Format,
-    encoding: Encoding,
-    names: Vec<String>,
-    key: Vec<usize>,
+    /// The rows so far.
+    pub columns: Columns,
+    known: Known,
+    scratch: Scratch,
+}
+
+/// What does not change while a message is decoded.
+struct Known {
+    settings: DecoderSettings,
+    placeholder: Placeholder,
+    schemas: BTreeMap<u32, Result<WriterSchema>>,
+    /// That of `schema.location`.
+    only_schema: Option<WriterSchema>,
+}
+
+struct Scratch {
+    json: JsonReader,
     csv: Option<CsvDecoder>,
-    schemas: BTreeMap<u32, Schema>,
-    /// What Kafka Connect's schemas say of columns, and the last such schema.
-    connect: (String, Reading),
 }
 
-fn plain(error: Error) -> Problem {
-    (error, None)
+/// The ID of a message's schema, and the rest of it.
+#[inline]
+fn unframed(message: &[u8]) -> Option<(u32, &[u8])> {
+    let ([0, id @ ..], rest) = message.split_first_chunk::<5>()? else { return None };
+    Some((u32::from_be_bytes(*id), rest))
 }
-
-/// The number of a message's schema, and the message.
-fn unframed(message: &[u8]) -> Result<(u32, &[u8])> {
-    match message.split_first_chunk::<5>() {
-        Some(([0, id @ ..], rest)) => Ok((u32::from_be_bytes(*id), rest)),
-        _ => Err(Error::user(
-            SqlState::INVALID_TEXT,
-            "the message does not begin with the number of a schema, as those of a registry's clients do",
-        )),
-    }
-}
-
-/// The number under which the schema of unframed messages is kept.
-const ONLY: u32 = u32::MAX;
 
 impl Decoder {
-    /// A decoder into columns with these names, of which `key` are the primary key.
-    pub fn new(format: Format, encoding: Encoding, columns: &[ColumnDef], key: Vec<usize>) -> Self {
-        let csv = if let Encoding::Csv(format) = &encoding { Some(CsvDecoder::new(format.clone(), columns)) } else { None };
-        let names = columns.iter().map(|c| c.name.clone()).collect();
-        Decoder { format, encoding, names, key, csv, schemas: BTreeMap::new(), connect: Default::default() }
-    }
-
-    /// The number of a schema that has to be told before the message can be decoded.
-    pub fn missing_schema(&self, key: Option<&[u8]>, value: Option<&[u8]>) -> Option<u32> {
-        if !self.encoding.is_framed() {
-            return None;
-        }
-        let key = key.filter(|_| self.format != Format::Plain);
-        let id = |message: Option<&[u8]>| message.and_then(|m| unframed(m).ok()).map(|(id, _)| id);
-        [id(value), id(key)].into_iter().flatten().find(|id| !self.schemas.contains_key(id))
-    }
-
-    /// Tells a schema, or why there is none. `None`: that of all messages.
-    pub fn learn(&mut self, id: Option<u32>, schema: Result<&[u8]>) {
-        let schema = schema.and_then(|bytes| match &self.encoding {
-            Encoding::Protobuf { message, .. } => {
-                Ok(Schema::Protobuf(Arc::new(Protobuf::new(bytes, message.as_deref(), self.names.clone())?)))
-            }
-            _ => {
-                let text = std::str::from_utf8(bytes).map_err(|_| Error::corruption("a schema is no text"))?;
-                Ok(Schema::Avro(Arc::new(Prepared::new(AvroSchema::parse(text)?, self.names.clone()))))
-            }
-        });
-        self.schemas.insert(id.unwrap_or(ONLY), schema.unwrap_or_else(Schema::Unknown));
-    }
-
-    /// Appends the row of a message and says what is to be done with it. On an error the caller abandons the row.
-    pub fn decode(&mut self, key: Option<&[u8]>, value: Option<&[u8]>, columns: &mut [Column]) -> Result<Op, Problem> {
-        let rows = columns.iter().map(Column::len).min().unwrap_or(0);
-        let mut target = Target { columns, only: None };
-        let op = match (self.format, value) {
-            (Format::Plain | Format::Debezium, None) => return Ok(Op::Nothing),
-            (Format::Upsert, None) => Op::Delete,
-            (Format::Debezium, Some(value)) => self.change(value, &mut target)?,
-            (_, Some(value)) => {
-                self.fields(value, &mut target)?;
-                Op::Put
-            }
+    /// A decoder into these columns.
+    pub fn new(settings: DecoderSettings, columns: Columns) -> Self {
+        let csv = if let MessageEncoding::Csv(format) = &settings.encoding {
+            Some(CsvDecoder::new(format.clone(), columns.names()))
+        } else {
+            None
         };
-        if op == Op::Nothing {
-            return Ok(op);
-        }
-        let missing: Vec<usize> = self.key.iter().copied().filter(|k| target.columns[*k].len() == rows).collect();
-        if !missing.is_empty() && self.format != Format::Plain {
-            let key = key.ok_or_else(|| {
-                plain(Error::user(SqlState::NOT_NULL_VIOLATION, "the message has no key, which says which row it is about"))
-            })?;
-            target.only = Some(&missing);
-            self.key_fields(key, &mut target)?;
-        }
-        for column in target.columns.iter_mut().filter(|c| c.len() == rows) {
-            if op == Op::Delete {
-                column.append_blank();
-            } else {
-                column.append_null().map_err(|e| (e, Some(column.name.clone())))?;
-            }
-        }
-        Ok(op)
-    }
-
-    fn fields(&mut self, message: &[u8], target: &mut Target<'_>) -> Result<(), Problem> {
-        match &self.encoding {
-            Encoding::Json { framed } => {
-                let message = if *framed { unframed(message).map_err(plain)?.1 } else { message };
-                json::decode_fields(
-                    json::text(message)?,
-                    target.columns,
-                    &Reading { only: target.only.map(<[usize]>::to_vec), ..Reading::default() },
-                )
-            }
-            Encoding::Csv(_) => self.csv_fields(message, target),
-            Encoding::Bytes => match target.columns {
-                [column] => column.append_bytes(message).map_err(|e| (e, Some(column.name.clone()))),
-                _ => Err(plain(Error::internal("ENCODE BYTES fills one column"))),
-            },
-            Encoding::Avro => match self.schema(message)? {
-                (Schema::Avro(schema), message) => schema.fields(message, target),
-                _ => Err(plain(Error::internal("an Avro message has another schema"))),
-            },
-            Encoding::Protobuf { .. } => match self.schema(message)? {
-                (Schema::Protobuf(schema), message) => schema.fields(message, target),
-                _ => Err(plain(Error::internal("a Protobuf message has another schema"))),
-            },
+        let json = JsonReader::new(if let MessageEncoding::Json(options) = settings.encoding { options } else { JsonOptions::default() });
+        let placeholder = Placeholder(settings.placeholder.as_str().into());
+        Decoder {
+            columns,
+            known: Known { settings, placeholder, schemas: BTreeMap::new(), only_schema: None },
+            scratch: Scratch { json, csv },
         }
     }
 
-    fn schema<'m>(&self, message: &'m [u8]) -> Result<(Schema, &'m [u8]), Problem> {
-        let (id, rest) = if self.encoding.is_framed() { unframed(message).map_err(plain)? } else { (ONLY, message) };
-        match self.schemas.get(&id) {
-            Some(Schema::Unknown(error)) => Err(plain(error.clone())),
-            Some(schema) => Ok((schema.clone(), rest)),
-            None => Err(plain(Error::internal(format!("schema {id} was not asked for")))),
-        }
+    /// Tells the schema of an ID, or why there is none.
+    pub fn learn(&mut self, id: u32, source: Result<SchemaSource>) {
+        let schema = source.and_then(|source| self.prepare(&source));
+        self.known.schemas.insert(id, schema);
     }
 
-    fn csv_fields(&mut self, message: &[u8], target: &mut Target<'_>) -> Result<(), Problem> {
-        let wrong = |why: &str| plain(Error::user(SqlState::BAD_COPY_FORMAT, why));
-        let Some(csv) = &mut self.csv else { return Err(wrong("no CSV decoder")) };
-        match csv.split(message, true) {
-            Split::Record { len, .. } if len == message.len() => csv.decode(message, target.columns),
-            Split::Record { .. } => Err(wrong("the message has more than one record")),
-            Split::Malformed { why, .. } => Err(wrong(why)),
-            Split::Incomplete => Err(wrong("the record does not end")),
-        }
+    /// Forgets that an ID has no schema, so that it is asked for again.
+    pub fn forget(&mut self, id: u32) {
+        self.known.schemas.remove(&id);
     }
 
-    fn change(&mut self, message: &[u8], target: &mut Target<'_>) -> Result<Op, Problem> {
-        match &self.encoding {
-            Encoding::Json { framed } => {
-                let message = if *framed { unframed(message).map_err(plain)?.1 } else { message };
-                let text = json::text(message)?;
-                let [payload, schema, before, after, op] =
-                    json::raw_fields(text, ["payload", "schema", "before", "after", "op"]).map_err(plain)?;
-                let [before, after, op] = match payload {
-                    Some(payload) => json::raw_fields(payload, ["before", "after", "op"]).map_err(plain)?,
-                    None => [before, after, op],
-                };
-                let op = op.ok_or_else(|| plain(Error::user(SqlState::INVALID_TEXT, "a change has no \"op\"")))?;
-                let op = Op::of_debezium(op.trim_matches('"').as_bytes()).map_err(plain)?;
-                if schema.is_some_and(|s| s != self.connect.0) {
-                    let schema = schema.unwrap_or_default();
-                    self.connect = (schema.to_owned(), Reading { meanings: connect_meanings(schema, &self.names), only: None });
+    /// Tells the schema of all messages.
+    pub fn set_schema(&mut self, source: &SchemaSource) -> Result<()> {
+        let schema = self.prepare(source)?;
+        if let WriterSchema::Protobuf(reader) = &schema {
+            reader.schema().find(self.known.message_name())?;
+        }
+        self.known.only_schema = Some(schema);
+        Ok(())
+    }
+
+    fn prepare(&self, source: &SchemaSource) -> Result<WriterSchema> {
+        Ok(match source.kind.as_str() {
+            "JSON" => WriterSchema::Json,
+            "PROTOBUF" => WriterSchema::Protobuf(ProtobufReader::new(ProtobufSchema::parse(source)?, self.columns.names())),
+            _ => WriterSchema::Avro(AvroReader::new(AvroSchema::parse(source)?, self.columns.names())),
+        })
+    }
+
+    /// Appends the changes of a message: all of them or none. `true`: the last one is a TRUNCATE, which must end its batch.
+    pub fn decode(&mut self, message: &Message<'_>) -> Result<bool, DecodeFailure> {
+        let Decoder { columns, known, scratch } = self;
+        let record = match message.value {
+            Some(value) => known.value(value, columns.names(), scratch)?,
+            None => None,
+        };
+        match (known.settings.format, record) {
+            (Format::Plain | Format::Debezium, None) => {}
+            (Format::Debezium, Some(event)) => return known.change(event, message, columns, scratch),
+            (Format::Plain | Format::Upsert, record) => columns.append(|row| {
+                if record.is_none() {
+                    row.delete();
                 }
-                let row = match op {
-                    Op::Put => after.ok_or_else(|| plain(Error::user(SqlState::INVALID_TEXT, "a change has no \"after\"")))?,
-                    Op::Delete => {
-                        self.connect.1.only = Some(self.key.clone());
-                        let Some(before) = before else { return Ok(op) };
-                        before
-                    }
-                    Op::Nothing => return Ok(op),
-                };
-                let decoded = json::decode_fields(row, target.columns, &self.connect.1);
-                self.connect.1.only = None;
-                decoded.map(|()| op)
-            }
-            Encoding::Avro => match self.schema(message)? {
-                (Schema::Avro(schema), message) => schema.change(message, target, &self.key),
-                _ => Err(plain(Error::internal("an Avro message has another schema"))),
+                known.fill(record.as_ref(), message, Producer::Any, row, scratch)
+            })?,
+        }
+        Ok(false)
+    }
+}
+
+impl Known {
+    fn message_name(&self) -> Option<&str> {
+        if let MessageEncoding::Schema { message } = &self.settings.encoding { message.as_deref() } else { None }
+    }
+
+    #[inline]
+    fn schema(&self, id: u32) -> Result<&WriterSchema, DecodeFailure> {
+        Ok(self.schemas.get(&id).ok_or(DecodeFailure::UnknownSchema(id))?.as_ref().map_err(Error::clone)?)
+    }
+
+    /// `None`: it stands for a tombstone.
+    #[inline]
+    fn value<'a>(&'a self, bytes: &'a [u8], names: &[Option<String>], scratch: &mut Scratch) -> Result<Option<Record<'a>>, DecodeFailure> {
+        let names = if self.settings.format == Format::Debezium { &[] } else { names };
+        let (schema, body) = match (&self.settings.encoding, &self.only_schema) {
+            (MessageEncoding::Csv(_), _) => return Ok(Some(Record::Csv(bytes))),
+            (MessageEncoding::Bytes, _) => return Ok(Some(Record::Bytes(bytes))),
+            // No JSON text starts with a zero byte.
+            (MessageEncoding::Json(_), _) => (&WriterSchema::Json, unframed(bytes).map_or(bytes, |(_, body)| body)),
+            (MessageEncoding::Schema { .. }, Some(schema @ WriterSchema::Avro(reader))) => (schema, reader.single_object(bytes)?),
+            // Nor does a Protobuf message.
+            (MessageEncoding::Schema { .. }, Some(schema @ WriterSchema::Protobuf(reader))) => match unframed(bytes) {
+                Some((_, body)) => (schema, body),
+                None => return Ok(Some(Record::Protobuf(reader, reader.default_message(self.message_name())?, bytes))),
             },
-            _ => Err(plain(Error::unsupported("FORMAT DEBEZIUM needs ENCODE JSON or AVRO"))),
-        }
-    }
-
-    /// Appends key columns from a message's key: an object with them, or the value of the only one.
-    fn key_fields(&mut self, key: &[u8], target: &mut Target<'_>) -> Result<(), Problem> {
-        let Encoding::Json { framed } = self.encoding else {
-            if self.encoding.is_framed() {
-                return self.fields(key, target);
+            (MessageEncoding::Schema { .. }, _) => {
+                let missing = "the message does not begin with the ID of a schema, as those of a registry's clients do";
+                let (id, body) = unframed(bytes).ok_or_else(|| Error::user(SqlState::INVALID_TEXT, missing))?;
+                (self.schema(id)?, body)
             }
-            let Some([only]) = target.only else {
-                return Err(plain(Error::unsupported("a key of several columns needs ENCODE JSON or AVRO")));
-            };
-            let column = &mut target.columns[*only];
-            return column.append_text(key).map_err(|e| (e, Some(column.name.clone())));
         };
-        let key = if framed { unframed(key).map_or(key, |(_, rest)| rest) } else { key };
-        let text = json::text(key)?;
-        let only = target.only.unwrap_or_default();
-        if text.trim_start().starts_with('{') {
-            let [payload] = json::raw_fields(text, ["payload"]).map_err(plain)?;
-            let reading = Reading { meanings: self.connect.1.meanings.clone(), only: Some(only.to_vec()) };
-            return json::decode_fields(payload.unwrap_or(text), target.columns, &reading);
+        Ok(schema.record(body, self.message_name(), names, scratch)?)
+    }
+
+    /// Gives a row the metadata, the record's fields, and what is missing of the key.
+    #[inline]
+    fn fill(
+        &self,
+        record: Option<&Record<'_>>,
+        message: &Message<'_>,
+        producer: Producer,
+        row: &mut Row<'_>,
+        scratch: &mut Scratch,
+    ) -> Result<(), DecodeFailure> {
+        message.metadata.map_or(Ok(()), |metadata| metadata(row))?;
+        record.map_or(Ok(()), |record| record.fill(row, scratch))?;
+        if self.settings.format == Format::Plain || row.missing_key().next().is_none() {
+            return Ok(());
         }
-        let [one] = only else { return Err(plain(Error::user(SqlState::INVALID_TEXT, "the key of the message is no JSON object"))) };
-        let column = &mut target.columns[*one];
-        // Text that is no JSON is itself: keys often are.
-        let decoded = json::decode_value(text, column, Meaning::Plain).or_else(|_| column.append_text(key));
-        decoded.map_err(|e| (e, Some(column.name.clone())))
+        let missing = || Error::user(SqlState::NOT_NULL_VIOLATION, "the message has no key, which says which row it is about");
+        row.want_only_key();
+        self.key(message.key.ok_or_else(missing)?, producer, row, scratch)
+    }
+
+    fn key(&self, key: &[u8], producer: Producer, row: &mut Row<'_>, scratch: &mut Scratch) -> Result<(), DecodeFailure> {
+        let is_integer = key::as_integer(key, row).is_some();
+        let framed = unframed(key).filter(|(id, _)| self.settings.key == KeyFormat::Auto && !(is_integer && *id == 0));
+        let is_json = matches!(self.settings.encoding, MessageEncoding::Json(_));
+        let holds_json = |body: &[u8]| crate::json::text(body).is_ok_and(|text| Datum::parse_json(text).is_ok());
+        let schema = match framed {
+            Some((_, body)) if is_json && !is_integer && holds_json(body) && body.len() > 1 => Ok(&WriterSchema::Json),
+            Some((id, _)) if self.settings.has_registry => self.schema(id),
+            _ => return Ok(key::fill(key, self.settings.key, &mut scratch.json, producer, row)?),
+        };
+        let body = &key[5..];
+        let filled = schema.and_then(|schema| match schema.record(body, None, &[], scratch)? {
+            Some(Record::Json(_)) | None => Ok(key::fill(body, KeyFormat::Auto, &mut scratch.json, producer, row)?),
+            Some(record) => Ok(record.fill(row, scratch)?),
+        });
+        match filled {
+            // A large integer starts like the ID of a schema.
+            Err(DecodeFailure::Rejected(_)) if is_integer => {
+                row.clear_key();
+                Ok(key::fill(key, KeyFormat::Integer, &mut scratch.json, producer, row)?)
+            }
+            other => other,
+        }
+    }
+
+    fn change(
+        &self,
+        event: Record<'_>,
+        message: &Message<'_>,
+        columns: &mut Columns,
+        scratch: &mut Scratch,
+    ) -> Result<bool, DecodeFailure> {
+        let (operation, before, after, producer) = match event {
+            Record::Json(mut record) => {
+                let ChangeEvent { operation, before, after } = debezium::json_event(&mut scratch.json, &mut record)?;
+                (operation, before.map(Record::Json), after.map(Record::Json), record.producer)
+            }
+            Record::Avro(record) => {
+                let ChangeEvent { operation, before, after } = record.event()?;
+                (operation, before.map(Record::Avro), after.map(Record::Avro), Producer::Debezium)
+            }
+            Record::Protobuf(..) | Record::Csv(_) | Record::Bytes(_) => {
+                return Err(Error::unsupported("FORMAT DEBEZIUM needs messages in JSON or Avro").into());
+            }
+        };
+        match operation {
+            Operation::Message => {}
+            Operation::Truncate if !message.is_ordered => {
+                let error = Error::unsupported("TRUNCATE was not applied: it has no place among the events of other partitions");
+                return Err(error.with_hint("Delete the old rows by hand, or use a topic with one partition.").into());
+            }
+            Operation::Truncate => columns.append(|row| {
+                row.truncate_table();
+                Ok::<_, Problem>(())
+            })?,
+            Operation::Delete => columns.append(|row| {
+                row.delete();
+                self.fill(before.as_ref(), message, producer, row, scratch)
+            })?,
+            Operation::Create | Operation::Update => {
+                let after = after.ok_or_else(|| Error::user(SqlState::INVALID_TEXT, "the change event has no \"after\""))?;
+                columns.append(|row| {
+                    row.expect_placeholder(self.placeholder.clone());
+                    self.fill(Some(&after), message, producer, row, scratch)
+                })?;
+                if let Some(before) = before.filter(|_| operation == Operation::Update) {
+                    delete_old_key(&before, columns, scratch);
+                }
+            }
+        }
+        Ok(operation == Operation::Truncate)
     }
 }
 
-impl Meaning {
-    /// What a semantic type of Kafka Connect or Debezium says.
-    pub(crate) fn of_connect(name: &str, scale: impl FnOnce() -> i32) -> Self {
-        match name.strip_prefix("org.apache.kafka.connect.data.").or_else(|| name.strip_prefix("io.debezium.time.")).unwrap_or_default() {
-            "Decimal" => Meaning::Decimal(scale()),
-            "Date" => Meaning::Time(Ticks::Days),
-            "Timestamp" => Meaning::Time(Ticks::Millis),
-            "MicroTimestamp" => Meaning::Time(Ticks::Micros),
-            "NanoTimestamp" => Meaning::Time(Ticks::Nanos),
-            "Time" => Meaning::Clock(Ticks::Millis),
-            "MicroTime" => Meaning::Clock(Ticks::Micros),
-            "NanoTime" => Meaning::Clock(Ticks::Nanos),
-            _ => Meaning::Plain,
+/// Debezium sends a change of its own key as a delete and an insert. The table may have another key, which changes in an update.
+fn delete_old_key(before: &Record<'_>, columns: &mut Columns, scratch: &mut Scratch) {
+    let deleted = columns.append(|row| {
+        row.delete();
+        before.fill(row, scratch)
+    });
+    // Without the whole old key there is nothing to compare.
+    if deleted.is_ok() && columns.repeats_key() {
+        columns.truncate(columns.rows() - 1);
+    }
+}
+
+impl WriterSchema {
+    #[inline]
+    fn record<'a>(
+        &'a self,
+        body: &'a [u8],
+        message: Option<&str>,
+        names: &[Option<String>],
+        scratch: &mut Scratch,
+    ) -> Result<Option<Record<'a>>> {
+        Ok(match self {
+            WriterSchema::Json => scratch.json.open(body, names)?.map(Record::Json),
+            WriterSchema::Avro(reader) => reader.record(body)?.map(Record::Avro),
+            WriterSchema::Protobuf(reader) => {
+                let (of, body) = reader.indexed_message(body, message)?;
+                Some(Record::Protobuf(reader, of, body))
+            }
+        })
+    }
+}
+
+impl Record<'_> {
+    #[inline]
+    fn fill(&self, row: &mut Row<'_>, scratch: &mut Scratch) -> Result<(), Problem> {
+        match (self, &mut scratch.csv) {
+            (Record::Json(record), _) => record.fill(row),
+            (Record::Avro(record), _) => record.fill_whole(row),
+            (Record::Protobuf(reader, of, body), _) => reader.fill(*of, body, row),
+            (Record::Csv(text), Some(csv)) => csv.fill_message(text, row),
+            (Record::Bytes(bytes) | Record::Csv(bytes), _) => {
+                let at = row.names().iter().position(Option::is_some).unwrap_or(0);
+                row.set(at, &Datum::Bytes((*bytes).into()))
+            }
         }
     }
 }
 
-/// What the schema of a change says of the columns.
-fn connect_meanings(schema: &str, names: &[String]) -> Vec<Meaning> {
-    let schema: serde_json::Value = serde_json::from_str(schema).unwrap_or_default();
-    let empty = Vec::new();
-    let fields = |of: &serde_json::Value| of.get("fields").and_then(|f| f.as_array().cloned()).unwrap_or_default();
-    let after = fields(&schema).into_iter().find(|f| (f["field"] == "after" || f["field"] == "before") && f["fields"].is_array());
-    let columns = after.map_or(empty, |a| fields(&a));
-    let meaning = |name: &String| {
-        let Some(field) = columns.iter().find(|f| f["field"] == name.as_str()) else { return Meaning::Plain };
-        let scale = || field["parameters"]["scale"].as_str().and_then(|s| s.parse().ok()).unwrap_or(0);
-        Meaning::of_connect(field["name"].as_str().unwrap_or_default(), scale)
-    };
-    names.iter().map(meaning).collect()
+/// A record whose schema has no field for any column would be a row of NULLs.
+pub(crate) fn no_column(schema: &str, fields: &[&str]) -> Problem {
+    let error = Error::user(SqlState::UNDEFINED_COLUMN, format!("{schema} has none of the columns"))
+        .with_detail(format!("Its fields are: {}.", fields[..fields.len().min(20)].join(", ")));
+    let is_event = ["before", "after", "op"].iter().all(|name| fields.contains(name));
+    of_record(if is_event { error.with_hint("Use FORMAT DEBEZIUM.") } else { error })
 }

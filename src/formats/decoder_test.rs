@@ -1,8 +1,9 @@
 //! Decoders against messages that are written here by the rules of their formats, and against bytes that follow none.
 
-use crate::columns::Columns;
 use crate::csv::CsvFormat;
-use crate::decoder::{Decoder, Encoding, Format, Op};
+use crate::decoder::{DecodeFailure, Decoder, DecoderSettings, Format, Message, MessageEncoding};
+use crate::json::JsonOptions;
+use crate::{Columns, SchemaSource};
 use arrow::array::{Array, RecordBatch};
 use arrow::datatypes::{DataType, Field, TimeUnit};
 use eddyline_protocol::ColumnDef;
@@ -26,35 +27,44 @@ fn columns() -> Vec<ColumnDef> {
 
 struct Bench {
     decoder: Decoder,
-    columns: Columns,
+}
+
+fn decoder(format: Format, encoding: MessageEncoding, columns: Vec<ColumnDef>) -> Decoder {
+    let spec = eddyline_protocol::ConnectorSpec { columns, key: vec![0], ..Default::default() };
+    let settings = DecoderSettings { has_registry: encoding != JSON, ..DecoderSettings::new(format, encoding) };
+    Decoder::new(settings, Columns::of_source(&spec, &Default::default(), &[]))
+}
+
+fn avro(text: &str) -> eddyline_types::Result<SchemaSource> {
+    Ok(SchemaSource::new("AVRO", text))
 }
 
 impl Bench {
-    fn new(format: Format, encoding: Encoding) -> Self {
-        Bench { decoder: Decoder::new(format, encoding, &columns(), vec![0]), columns: Columns::new(&columns()).unwrap() }
+    fn new(format: Format, encoding: MessageEncoding) -> Self {
+        Bench { decoder: decoder(format, encoding, columns()) }
     }
 
-    fn take(&mut self, key: Option<&[u8]>, value: Option<&[u8]>) -> Result<Op, String> {
-        let decoded = self.decoder.decode(key, value, self.columns.columns_mut());
-        match decoded {
-            Ok(Op::Nothing) => Ok(Op::Nothing),
-            Ok(op) => {
-                self.columns.end_row();
-                Ok(op)
-            }
-            Err((error, column)) => {
-                self.columns.abandon_row();
-                Err(format!("{column:?}: {error}"))
-            }
+    fn take(&mut self, key: Option<&[u8]>, value: Option<&[u8]>) -> Result<(), String> {
+        match self.decoder.decode(&Message { key, value, ..Message::default() }) {
+            Ok(_) => Ok(()),
+            Err(DecodeFailure::Rejected((error, column))) => Err(format!("{column:?}: {error}")),
+            Err(DecodeFailure::UnknownSchema(id)) => Err(format!("schema {id}?")),
         }
     }
 
-    /// The row of a message, after what it does.
+    /// The rows of a message, each after what it does.
     fn row(&mut self, key: Option<&str>, value: Option<&[u8]>) -> String {
-        match self.take(key.map(str::as_bytes), value) {
-            Ok(op) => format!("{op:?} {}", rows(&self.columns.finish().unwrap()).join("; ")),
-            Err(error) => error,
-        }
+        self.take(key.map(str::as_bytes), value).map_or_else(|error| error, |()| self.rows())
+    }
+
+    fn rows(&mut self) -> String {
+        let (batch, actions) = self.decoder.columns.finish_changes().unwrap();
+        let action = |row: usize| match actions.as_ref().map_or(1, |actions| actions[row]) {
+            1 => "Put".to_owned(),
+            -1 => "Delete".to_owned(),
+            other => format!("Keep{}", other >> 1),
+        };
+        rows(&batch).iter().enumerate().map(|(row, text)| format!("{} {text}", action(row))).collect::<Vec<_>>().join("; ")
     }
 }
 
@@ -64,7 +74,8 @@ fn rows(batch: &RecordBatch) -> Vec<String> {
     (0..batch.num_rows()).map(|row| texts.iter().enumerate().map(|c| cell(c, row)).collect::<Vec<_>>().join("|")).collect()
 }
 
-const JSON: Encoding = Encoding::Json { framed: false };
+const JSON: MessageEncoding = MessageEncoding::Json(JsonOptions { timestamp_unit: None, time_unit: None, decimals: None, binary: None });
+const SCHEMA: MessageEncoding = MessageEncoding::Schema { message: None };
 
 #[test]
 fn json_reaches_into_records_lists_and_times() {
@@ -74,7 +85,7 @@ fn json_reaches_into_records_lists_and_times() {
     assert_eq!(bench.row(None, Some(br#"{"id":7,"at":1704326400}"#)), "Put 7|-|-|2024-01-04 00:00:00|-|-");
     assert!(bench.row(None, Some(br#"{"id":7,"tags":[["a"]]}"#)).contains("column \"tags\""));
     assert!(bench.row(None, Some(br#"{"name":"x"}"#)).contains("null value in column \"id\""));
-    assert_eq!(bench.row(Some("7"), None), "Nothing ");
+    assert_eq!(bench.row(Some("7"), None), "");
 }
 
 #[test]
@@ -83,6 +94,10 @@ fn keys_say_what_values_do_not() {
     assert_eq!(bench.row(Some(r#"{"id":3}"#), Some(br#"{"name":"x"}"#)), "Put 3|x|-|-|-|-");
     assert_eq!(bench.row(Some("4"), None), "Delete 4|-|-|-|-|-");
     assert_eq!(bench.row(Some(r#"{"schema":{},"payload":{"id":5}}"#), None), "Delete 5|-|-|-|-|-");
+    assert_eq!(bench.row(Some("Struct{id=6}"), None), "Delete 6|-|-|-|-|-");
+    for key in [&7i64.to_be_bytes()[..], &7i32.to_be_bytes(), b"\0\0\0\0\x01{\"id\":7}"] {
+        assert_eq!(bench.take(Some(key), None).map(|()| bench.rows()).as_deref(), Ok("Delete 7|-|-|-|-|-"));
+    }
     assert!(bench.row(None, None).contains("no key"));
     assert!(bench.row(Some("four"), None).contains("\"four\""));
 }
@@ -101,8 +116,17 @@ fn changes_of_debezium_are_followed() {
     assert_eq!(bench.row(None, Some(value.as_bytes())), "Put 1|a|123.45|1970-01-01 00:00:01|-|-");
     assert_eq!(bench.row(None, Some(br#"{"before":{"id":9,"name":null},"after":null,"op":"d"}"#)), "Delete 9|-|-|-|-|-");
     assert_eq!(bench.row(Some(r#"{"id":8}"#), Some(br#"{"before":null,"after":null,"op":"d"}"#)), "Delete 8|-|-|-|-|-");
-    assert_eq!(bench.row(Some(r#"{"id":8}"#), None), "Nothing ");
-    assert!(bench.row(None, Some(br#"{"op":"t"}"#)).contains("\"t\""));
+    assert_eq!(bench.row(Some(r#"{"id":8}"#), None), "");
+    assert!(bench.row(None, Some(br#"{"op":"t"}"#)).contains("TRUNCATE"));
+    assert_eq!(bench.row(None, Some(put)), "Put 1|a|2.00|-|-|-", "a delete leaves nothing behind");
+    let toast = br#"{"after":{"id":1,"name":"__debezium_unavailable_value","tags":["__debezium_unavailable_value"]},"op":"u"}"#;
+    assert_eq!(bench.row(None, Some(toast)), "Keep3 1|-|-|-|-|-");
+    assert_eq!(bench.row(None, Some(br#"{"before":{"id":1},"after":{"id":2},"op":"u"}"#)), "Put 2|-|-|-|-|-; Delete 1|-|-|-|-|-");
+    assert_eq!(bench.row(None, Some(br#"{"before":{"id":1},"after":{"id":1},"op":"u"}"#)), "Put 1|-|-|-|-|-");
+    let untyped = |row: &str| format!(r#"{{"after":{{"id":1,{row}}},"source":{{"connector":"postgresql"}},"op":"c"}}"#).into_bytes();
+    assert_eq!(bench.row(None, Some(&untyped(r#""price":"BNI=","at":86400000000"#))), "Put 1|-|12.34|1970-01-02 00:00:00|-|-");
+    assert!(bench.row(None, Some(&untyped(r#""at":1709212455123"#))).contains("milliseconds or microseconds"));
+    assert!(bench.row(None, Some(&untyped(r#""price":"1234""#))).contains("digits or Base64"));
     assert!(bench.row(None, Some(br#"{"id":1}"#)).contains("no \"op\""));
 }
 
@@ -154,35 +178,39 @@ fn framed(id: u32, message: Vec<u8>) -> Vec<u8> {
 
 #[test]
 fn avro_goes_straight_into_columns() {
-    let mut bench = Bench::new(Format::Plain, Encoding::Avro);
+    let mut bench = Bench::new(Format::Plain, SCHEMA);
     let message = framed(7, Avro::default().row(-3, Some("x")).0);
-    assert_eq!(bench.decoder.missing_schema(None, Some(&message)), Some(7));
-    bench.decoder.learn(Some(7), Ok(AVRO.as_bytes()));
-    assert_eq!(bench.decoder.missing_schema(None, Some(&message)), None);
+    assert_eq!(bench.row(None, Some(&message)), "schema 7?");
+    bench.decoder.learn(7, avro(AVRO));
     assert_eq!(bench.row(None, Some(&message)), "Put -3|x|123.45|1970-01-01 00:00:01|{a,NULL}|Ulm");
     assert!(bench.row(None, Some(&message[..message.len() - 1])).contains("ends inside"));
-    assert!(bench.row(None, Some(b"{}")).contains("number of a schema"));
-    bench.decoder.learn(Some(8), Err(eddyline_types::Error::internal("gone")));
+    assert!(bench.row(None, Some(b"{}")).contains("ID of a schema"));
+    bench.decoder.learn(8, Err(eddyline_types::Error::internal("gone")));
     assert!(bench.row(None, Some(&framed(8, vec![]))).contains("gone"));
-    let columns: Vec<String> = crate::AvroSchema::parse(AVRO).unwrap().columns().into_iter().map(|(n, t)| format!("{n} {t}")).collect();
-    assert_eq!(columns, ["id BIGINT", "name VARCHAR", "price NUMERIC", "at TIMESTAMP", "tags VARCHAR[]"]);
+    let columns: Vec<String> =
+        crate::avro::AvroSchema::parse(&avro(AVRO).unwrap()).unwrap().columns().into_iter().map(|(n, t)| format!("{n} {t}")).collect();
+    let place = r#"STRUCT<"zip" BIGINT, "city" VARCHAR >"#;
+    let scalars = "name VARCHAR, price NUMERIC, at TIMESTAMP, tags VARCHAR[]";
+    assert_eq!(columns.join(", "), format!("unknown JSONB, id BIGINT, place {place}, {scalars}, other {place}"));
 }
 
 #[test]
 fn avro_changes_have_two_rows_and_keys_their_own_schema() {
-    let mut bench = Bench::new(Format::Debezium, Encoding::Avro);
+    let mut bench = Bench::new(Format::Debezium, SCHEMA);
     let envelope = format!(
         r#"{{"type":"record","name":"Envelope","fields":[{{"name":"before","type":["null",{AVRO}]}},{{"name":"after","type":["null","a.b.Row"]}},{{"name":"op","type":"string"}}]}}"#
     );
-    bench.decoder.learn(Some(1), Ok(envelope.as_bytes()));
-    bench.decoder.learn(Some(2), Ok(br#"{"type":"record","name":"Key","fields":[{"name":"id","type":"long"}]}"#));
+    bench.decoder.learn(1, avro(&envelope));
+    bench.decoder.learn(2, avro(r#"{"type":"record","name":"Key","fields":[{"name":"id","type":"long"}]}"#));
     let update = Avro::default().long(1).row(5, None).long(1).row(5, Some("new")).bytes(b"u");
     assert_eq!(bench.row(None, Some(&framed(1, update.0))), "Put 5|new|123.45|1970-01-01 00:00:01|{a,NULL}|Ulm");
     let delete = Avro::default().long(1).row(6, None).long(0).bytes(b"d");
     assert_eq!(bench.row(None, Some(&framed(1, delete.0))), "Delete 6|-|-|-|-|-");
     let delete = framed(1, Avro::default().long(0).long(0).bytes(b"d").0);
-    assert_eq!(bench.take(Some(&framed(2, Avro::default().long(8).0)), Some(&delete)), Ok(Op::Delete));
-    assert_eq!(rows(&bench.columns.finish().unwrap()), ["8|-|-|-|-|-"]);
+    assert_eq!(bench.take(Some(&framed(2, Avro::default().long(8).0)), Some(&delete)), Ok(()));
+    assert_eq!(bench.rows(), "Delete 8|-|-|-|-|-");
+    bench.decoder.learn(3, avro(AVRO));
+    assert!(bench.row(None, Some(&framed(3, Avro::default().row(5, None).0))).contains("no \"op\""));
 }
 
 /// A descriptor: `message Row { int64 id = 1; string name = 2; repeated string tags = 3; Place place = 4; }`, `message Place { string city = 1; }`.
@@ -218,45 +246,72 @@ fn flat_descriptor(fields: &[(&str, u8)]) -> Vec<u8> {
 
 #[test]
 fn protobuf_fields_come_in_any_order_and_have_defaults() {
-    let mut bench = Bench::new(Format::Plain, Encoding::Protobuf { message: Some("p.Row".into()), framed: false });
-    bench.decoder.learn(None, Ok(&descriptor()));
+    let mut bench = Bench::new(Format::Plain, MessageEncoding::Schema { message: Some("p.Row".into()) });
+    bench.decoder.set_schema(&SchemaSource::new("PROTOBUF", descriptor())).unwrap();
     let message = b"\x1a\x01a\x22\x05\x0a\x03Ulm\x1a\x01b\x08\x01\x08\x05\x7a\x01?";
     assert_eq!(bench.row(None, Some(message)), "Put 5||-|-|{a,b}|Ulm");
     assert_eq!(bench.row(None, Some(b"")), "Put 0||-|-|{}|-");
     assert!(bench.row(None, Some(b"\x12\x05a")).contains("ends inside"));
-    let mut bench = Bench::new(Format::Plain, Encoding::Protobuf { message: Some("p.Nothing".into()), framed: false });
-    bench.decoder.learn(None, Ok(&descriptor()));
-    assert!(bench.row(None, Some(b"")).contains("no message \"p.Nothing\""));
+    let mut bench = Bench::new(Format::Plain, MessageEncoding::Schema { message: Some("p.Nothing".into()) });
+    let error = bench.decoder.set_schema(&SchemaSource::new("PROTOBUF", descriptor())).unwrap_err();
+    assert!(error.message().contains("no message \"p.Nothing\""));
+}
+
+const PROTO: &str = r#"syntax = "proto3"; import "google/protobuf/timestamp.proto"; import "confluent/type/decimal.proto"; import "place.proto";
+    message Other { int32 x = 1; }
+    message Row { int64 id = 1; oneof one { string name = 2; int32 rival = 7; } repeated string tags = 3; Place place = 4;
+                  google.protobuf.Timestamp at = 5; confluent.type.Decimal price = 6; }"#;
+
+fn proto() -> eddyline_types::Result<SchemaSource> {
+    let place = "syntax = 'proto3'; message Place { string city = 1; int32 zip = 2; }";
+    Ok(SchemaSource { references: vec![("place.proto".into(), place.into())], ..SchemaSource::new("PROTOBUF", PROTO) })
+}
+
+/// The second message of [`PROTO`]: its place comes in two parts, and a rival follows its name.
+const INDEXED: &[u8] = b"\x02\x02\x08\x05\x22\x05\x0a\x03Ulm\x12\x01a\x22\x02\x10\x01\x38\x01\x2a\x02\x08\x3c\x32\x05\x0a\x01\x7b\x18\x01";
+
+#[test]
+fn protobuf_from_a_registry_has_indexes_and_references() {
+    let mut bench = Bench::new(Format::Plain, SCHEMA);
+    bench.decoder.learn(4, proto());
+    assert_eq!(bench.row(None, Some(&framed(4, INDEXED.to_vec()))), "Put 5|-|12.30|1970-01-01 00:01:00|{}|Ulm");
+    assert!(bench.row(None, Some(&framed(4, b"\0\x08\x01".to_vec()))).contains("Other has none of the columns"));
+    assert!(bench.row(None, Some(&framed(4, b"\x02\x08".to_vec()))).contains("indexes"));
+    bench.decoder.learn(5, Ok(SchemaSource::new("PROTOBUF", "message A {".repeat(10_000))));
+    assert!(bench.row(None, Some(&framed(5, vec![0]))).contains("nested deeper"));
 }
 
 #[test]
 fn no_bytes_break_a_decoder() {
-    let csv = CsvFormat { header: false, delimiter: b',', quote: b'"', null: vec![] };
+    let csv = CsvFormat::default();
     let json = br#"{"schema":{"fields":[]},"payload":{"before":null,"after":{"id":1,"tags":["a"],"place":{"city":"x"},"at":5},"op":"c"},"id":1,"tags":[1,[2]]}"#;
-    let avro = framed(1, Avro::default().row(5, Some("new")).0);
+    let record = framed(1, Avro::default().row(5, Some("new")).0);
     let change = framed(2, Avro::default().long(1).row(5, None).long(1).row(5, Some("new")).bytes(b"u").0);
     let envelope = format!(
         r#"{{"type":"record","name":"E","fields":[{{"name":"before","type":["null",{AVRO}]}},{{"name":"after","type":["null","a.b.Row"]}},{{"name":"op","type":"string"}}]}}"#
     );
     let protobuf = b"\x1a\x01a\x22\x05\x0a\x03Ulm\x1a\x01b\x08\x01\x08\x05".to_vec();
-    let cases: Vec<(Format, Encoding, Vec<u8>)> = vec![
+    let named = MessageEncoding::Schema { message: Some("p.Row".into()) };
+    let cases: Vec<(Format, MessageEncoding, Vec<u8>)> = vec![
         (Format::Plain, JSON, json.to_vec()),
         (Format::Upsert, JSON, json.to_vec()),
         (Format::Debezium, JSON, json.to_vec()),
-        (Format::Plain, Encoding::Csv(csv), b"1,\"a\"\"b\",2.5,2024-01-01,,x".to_vec()),
-        (Format::Plain, Encoding::Avro, avro.clone()),
-        (Format::Upsert, Encoding::Avro, avro),
-        (Format::Debezium, Encoding::Avro, change),
-        (Format::Plain, Encoding::Protobuf { message: None, framed: false }, protobuf),
+        (Format::Plain, MessageEncoding::Csv(csv), b"1,\"a\"\"b\",2.5,2024-01-01,,x".to_vec()),
+        (Format::Plain, SCHEMA, record.clone()),
+        (Format::Upsert, SCHEMA, record),
+        (Format::Debezium, SCHEMA, change),
+        (Format::Plain, named.clone(), protobuf),
+        (Format::Upsert, SCHEMA, framed(4, INDEXED.to_vec())),
     ];
     let mut random = SmallRng::seed_from_u64(11);
     for (format, encoding, good) in cases {
         let mut bench = Bench::new(format, encoding.clone());
-        if matches!(encoding, Encoding::Protobuf { .. }) {
-            bench.decoder.learn(None, Ok(&descriptor()));
+        bench.decoder.learn(4, proto());
+        if encoding == named {
+            bench.decoder.set_schema(&SchemaSource::new("PROTOBUF", descriptor())).unwrap();
         }
-        bench.decoder.learn(Some(1), Ok(AVRO.as_bytes()));
-        bench.decoder.learn(Some(2), Ok(envelope.as_bytes()));
+        bench.decoder.learn(1, avro(AVRO));
+        bench.decoder.learn(2, avro(&envelope));
         let mut taken = 0;
         for round in 0..20_000 {
             let mut bytes = good.clone();
@@ -274,9 +329,12 @@ fn no_bytes_break_a_decoder() {
                 bytes = (0..random.random_range(0..40)).map(|_| random.random()).collect();
             }
             let key = if round % 3 == 0 { None } else { Some(&b"5"[..]) };
-            taken += usize::from(matches!(bench.take(key, Some(&bytes)), Ok(Op::Put | Op::Delete)));
+            if bench.take(key, Some(&bytes)).is_err() {
+                assert_eq!(bench.decoder.columns.rows(), taken);
+            }
+            taken = bench.decoder.columns.rows();
         }
-        let batch = bench.columns.finish().unwrap();
+        let batch = bench.decoder.columns.finish().unwrap();
         assert_eq!(batch.num_rows(), taken, "{format:?} {encoding:?}");
         assert!(taken > 50, "{format:?} {encoding:?}: {taken}");
         for column in batch.columns() {
@@ -306,7 +364,7 @@ fn rates_of_decoders() {
     let json: Vec<Vec<u8>> = (0..EVENTS)
         .map(|n| format!(r#"{{"auction":{},"bidder":{},"price":{},"channel":"channel-{}","url":"https://auction.example/item/{}","date_time":"2026-01-01T10:00:{:02}.123","extra":"{extra}"}}"#, n * 7, n * 13 % 9973, n * 31 % 100_000, n % 50, n, n % 60).into_bytes())
         .collect();
-    let avro: Vec<Vec<u8>> = (0..EVENTS as i64)
+    let records: Vec<Vec<u8>> = (0..EVENTS as i64)
         .map(|n| {
             let row =
                 Avro::default().long(n * 7).long(n * 13 % 9973).long(n * 31 % 100_000).bytes(format!("channel-{}", n % 50).as_bytes());
@@ -332,17 +390,15 @@ fn rates_of_decoders() {
     };
     let schema = r#"{"type":"record","name":"Bid","fields":[{"name":"auction","type":"long"},{"name":"bidder","type":"long"},{"name":"price","type":"long"},
         {"name":"channel","type":"string"},{"name":"url","type":"string"},{"name":"date_time","type":{"type":"long","logicalType":"timestamp-micros"}},{"name":"extra","type":"string"}]}"#;
-    for (what, encoding, messages) in [("JSON", JSON, &json), ("Avro", Encoding::Avro, &avro)] {
-        let mut decoder = Decoder::new(Format::Plain, encoding, &columns(), vec![]);
-        decoder.learn(Some(1), Ok(schema.as_bytes()));
+    for (what, encoding, messages) in [("JSON", JSON, &json), ("Avro", SCHEMA, &records)] {
+        let mut decoder = decoder(Format::Plain, encoding, columns());
+        decoder.learn(1, avro(schema));
         measure(what, messages.iter().map(Vec::len).sum(), &mut || {
-            let mut buffers = Columns::new(&columns()).unwrap();
             for part in messages.chunks(4096) {
                 for message in part {
-                    decoder.decode(None, Some(message), buffers.columns_mut()).unwrap();
-                    buffers.end_row();
+                    decoder.decode(&Message { value: Some(message), ..Message::default() }).unwrap();
                 }
-                assert_eq!(buffers.finish().unwrap().num_rows(), part.len());
+                assert_eq!(decoder.columns.finish().unwrap().num_rows(), part.len());
             }
         });
     }
@@ -372,16 +428,14 @@ fn rates_of_decoders() {
             .concat()
         })
         .collect();
-    let mut decoder = Decoder::new(Format::Plain, Encoding::Protobuf { message: None, framed: false }, &columns(), vec![]);
-    decoder.learn(None, Ok(&flat_descriptor(&names)));
+    let mut decoder = self::decoder(Format::Plain, SCHEMA, columns());
+    decoder.set_schema(&SchemaSource::new("PROTOBUF", flat_descriptor(&names))).unwrap();
     measure("Protobuf", protobuf.iter().map(Vec::len).sum(), &mut || {
-        let mut buffers = Columns::new(&columns()).unwrap();
         for part in protobuf.chunks(4096) {
             for message in part {
-                decoder.decode(None, Some(message), buffers.columns_mut()).unwrap();
-                buffers.end_row();
+                decoder.decode(&Message { value: Some(message), ..Message::default() }).unwrap();
             }
-            assert_eq!(buffers.finish().unwrap().num_rows(), part.len());
+            assert_eq!(decoder.columns.finish().unwrap().num_rows(), part.len());
         }
     });
     let schema = eddyline_protocol::catalog::schema_of(&columns());

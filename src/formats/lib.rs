@@ -1,31 +1,50 @@
 //! Formats: bytes to typed columns, and rows to bytes. No I/O.
 //!
-//! Reading order: [`parse`] (one value's text), [`columns`] (buffers that rows are decoded into), [`json`], [`csv`], `avro` and `protobuf` (decoders),
-//! [`decoder`] (messages with key and value), [`json_rows`] (JSON of rows), [`message`] (changes as messages).
+//! Every decoder turns its bytes into [`Datum`]s, and [`convert`] alone turns those into SQL values.
+//!
+//! Reading order: [`convert`], `logical` (logical types of Avro and Kafka Connect), the encodings [`json`], [`csv`], [`avro`] and [`protobuf`],
+//! [`decoder`] (messages with key and value) with `debezium` and `key`, [`transcode`] (compression and character sets of files),
+//! [`json_rows`] (JSON of rows), [`message`] (changes as messages).
 
-mod avro;
-pub mod columns;
+pub mod avro;
+mod binary;
+pub mod convert;
 pub mod csv;
-mod decimal;
+mod debezium;
 pub mod decoder;
 #[cfg(test)]
 mod decoder_test;
 pub mod json;
 pub mod json_rows;
-mod json_schema;
+mod key;
+mod logical;
 pub mod message;
-pub mod parse;
-mod protobuf;
+pub mod protobuf;
 pub mod testing;
-mod values;
+pub mod transcode;
 
-pub use avro::AvroSchema;
-pub use columns::{Column, Columns};
-pub use decimal::{base64, to_base64};
-pub use json_schema::json_schema_columns;
+pub use binary::{base64, hexadecimal, to_base64};
+pub use convert::{Columns, Datum, Defaults, Problem};
 
-/// The position of a column's name among those of a file: exactly first, then without regard to case.
-pub fn match_name<S: AsRef<str>>(names: &[S], wanted: &str) -> Option<usize> {
-    let exact = names.iter().position(|n| n.as_ref() == wanted);
-    exact.or_else(|| names.iter().position(|n| n.as_ref().to_lowercase() == wanted.to_lowercase()))
+/// A schema as a registry or a file has it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SchemaSource {
+    /// `AVRO`, `PROTOBUF` or `JSON`, as registries call them.
+    pub kind: String,
+    /// Its text, or a Protobuf descriptor.
+    pub bytes: Vec<u8>,
+    /// The schemas that it refers to, by name. Each comes after those that it refers to itself.
+    pub references: Vec<(String, Vec<u8>)>,
+}
+
+impl SchemaSource {
+    /// A schema without references.
+    pub fn new(kind: &str, bytes: impl Into<Vec<u8>>) -> Self {
+        SchemaSource { kind: kind.to_owned(), bytes: bytes.into(), references: Vec::new() }
+    }
+}
+
+/// A name as a quoted SQL identifier.
+pub fn quoted(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
 }

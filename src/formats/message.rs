@@ -1,113 +1,171 @@
-//! Rows to messages with key and value: `FORMAT PLAIN | UPSERT | DEBEZIUM` of sinks.
+//! Changes to messages with key and value: `FORMAT PLAIN | UPSERT | DEBEZIUM` of sinks.
 
+use crate::avro::AvroSchema;
+use crate::convert::Datum;
+use crate::convert::from_arrow::{self, Origin, Reader};
+use crate::decoder::Format;
 use crate::json_rows::JsonRows;
+use crate::protobuf::ProtobufSchema;
 use arrow::array::{Int16Array, RecordBatch};
 use eddyline_protocol::plan::change;
 use eddyline_types::{Error, Result, SqlState};
 
-/// How a change becomes messages.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Envelope {
-    /// The row.
-    Plain,
-    /// The row under its key; no value when it is gone.
-    Upsert,
-    /// Old and new row, as Debezium tells them.
-    Debezium,
+/// Writes the keys or the values of messages.
+pub enum RowEncoder {
+    /// As objects.
+    Json,
+    /// After a prefix, which names the schema in a registry.
+    Avro(AvroSchema, Vec<u8>),
+    /// The same, as messages of the type at this position.
+    Protobuf(ProtobufSchema, usize, Vec<u8>),
 }
 
-impl Envelope {
-    /// The envelope of `FORMAT name`.
-    pub fn of_format(name: &str) -> Result<Self> {
-        Ok(match name {
-            "" | "plain" => Envelope::Plain,
-            "upsert" => Envelope::Upsert,
-            "debezium" => Envelope::Debezium,
-            other => {
-                let message = format!("a sink cannot write FORMAT {}", other.to_uppercase());
-                return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, message).with_hint("Use FORMAT PLAIN, UPSERT or DEBEZIUM."));
-            }
-        })
+/// The start of a message whose schema has this ID in a registry.
+pub fn schema_prefix(id: u32) -> Vec<u8> {
+    [&[0][..], &id.to_be_bytes()].concat()
+}
+
+/// Refuses a column name that Avro or Protobuf cannot give a field.
+pub(crate) fn check_field_name<'a>(name: &'a str, encoding: &str) -> Result<&'a str> {
+    if name.starts_with(|c: char| !c.is_ascii_digit()) && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
+        return Ok(name);
+    }
+    Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("\"{name}\" cannot be the name of a field in {encoding}"))
+        .with_hint("Rename the column with AS: letters, digits and underscores are allowed."))
+}
+
+/// An encoder and the rows that it writes.
+enum Prepared<'a> {
+    Json(JsonRows<'a>),
+    Binary(&'a RowEncoder, Vec<(&'a str, Reader<'a>)>),
+}
+
+impl<'a> Prepared<'a> {
+    fn new(encoder: &'a RowEncoder, rows: &'a RecordBatch) -> Result<Self> {
+        if let RowEncoder::Json = encoder {
+            return Ok(Prepared::Json(JsonRows::new(rows)));
+        }
+        let columns = rows.schema_ref().fields().iter().zip(rows.columns());
+        let readers = columns.map(|(field, array)| Ok((field.name().as_str(), from_arrow::reader(array, Origin::Own)?)));
+        Ok(Prepared::Binary(encoder, readers.collect::<Result<_>>()?))
+    }
+
+    fn row(&self, row: usize, out: &mut Vec<u8>) -> Result<()> {
+        match self {
+            Prepared::Json(rows) => rows.write_object(row, out),
+            Prepared::Binary(encoder, columns) => encoder.write(&record(columns, row), out)?,
+        }
+        Ok(())
     }
 }
 
-/// A key and a value; either may be missing.
-pub type Message<'a> = (Option<&'a [u8]>, Option<&'a [u8]>);
-
-/// Writes changes as messages of JSON.
-pub struct JsonMessages<'a> {
-    kinds: &'a Int16Array,
-    rows: JsonRows<'a>,
-    keys: Option<JsonRows<'a>>,
-    envelope: Envelope,
-    /// `"source":{...},"ts_ms":...` of Debezium's messages.
-    source: String,
+fn record<'a>(columns: &[(&'a str, Reader<'a>)], row: usize) -> Datum<'a> {
+    Datum::Record(columns.iter().map(|(name, read)| ((*name).into(), read(row))).collect())
 }
 
-impl<'a> JsonMessages<'a> {
-    /// Messages of `rows`; `keys` has the columns of their key, if they have one. `sink` and `millis` tell where and when they come from.
-    pub fn new(
-        envelope: Envelope,
-        kinds: &'a Int16Array,
-        rows: &'a RecordBatch,
-        keys: Option<&'a RecordBatch>,
-        sink: &str,
-        millis: u64,
-    ) -> Self {
-        let source = serde_json::json!({ "connector": "eddyline", "name": sink, "ts_ms": millis });
-        let source = format!("\"source\":{source},\"ts_ms\":{millis}}}");
-        JsonMessages { kinds, rows: JsonRows::new(rows), keys: keys.map(JsonRows::new), envelope, source }
-    }
-
-    /// Calls `send` for every message, in order.
-    pub fn each(&self, mut send: impl FnMut(Message<'_>) -> Result<()>) -> Result<()> {
-        let (mut key, mut value) = (Vec::new(), Vec::new());
-        for row in 0..self.kinds.len() {
-            let kind = self.kinds.value(row);
-            if kind == change::BEFORE {
-                continue;
+impl RowEncoder {
+    fn write(&self, record: &Datum<'_>, out: &mut Vec<u8>) -> Result<()> {
+        match self {
+            RowEncoder::Json => out.extend_from_slice(record.to_text()?.as_bytes()),
+            RowEncoder::Avro(schema, prefix) => {
+                out.extend_from_slice(prefix);
+                schema.write(record, out)?;
             }
-            key.clear();
-            value.clear();
-            if let Some(keys) = &self.keys {
-                keys.write_object(row, &mut key);
-            }
-            let key = self.keys.is_some().then_some(key.as_slice());
-            match (self.envelope, kind) {
-                (Envelope::Debezium, _) => {
-                    self.change(row, kind, &mut value);
-                    send((key, Some(&value)))?;
-                    if kind == change::DELETE {
-                        // What lets the broker forget the key.
-                        send((key, None))?;
-                    }
-                }
-                (_, change::DELETE) => send((key, None))?,
-                _ => {
-                    self.rows.write_object(row, &mut value);
-                    send((key, Some(&value)))?;
-                }
+            RowEncoder::Protobuf(schema, message, prefix) => {
+                out.extend_from_slice(prefix);
+                schema.write(*message, record, out)?;
             }
         }
         Ok(())
     }
+}
 
-    fn change(&self, row: usize, kind: i16, out: &mut Vec<u8>) {
-        let (before, after, op) = match kind {
-            change::DELETE => (Some(row), None, 'd'),
-            change::AFTER => (row.checked_sub(1), Some(row), 'u'),
-            _ => (None, Some(row), 'c'),
-        };
-        for (name, row) in [("{\"before\":", before), (",\"after\":", after)] {
-            out.extend_from_slice(name.as_bytes());
-            match row {
-                Some(row) => self.rows.write_object(row, out),
-                None => out.extend_from_slice(b"null"),
+/// How a sink writes its messages.
+pub struct MessageEncoder {
+    /// FORMAT.
+    pub format: Format,
+    /// Of values.
+    pub value: RowEncoder,
+    /// Of keys.
+    pub key: RowEncoder,
+    /// The columns of the key; none if messages have no key.
+    pub key_columns: Vec<usize>,
+    /// Names the sink in change events.
+    pub sink: String,
+}
+
+/// A message, and the position of its change.
+#[derive(Clone, Copy, Debug)]
+pub struct Encoded<'a> {
+    /// Among the changes.
+    pub row: usize,
+    /// Its key.
+    pub key: Option<&'a [u8]>,
+    /// Its value; none in a tombstone.
+    pub value: Option<&'a [u8]>,
+}
+
+impl MessageEncoder {
+    /// Calls `send` for every message, in order, and returns the changes that cannot be encoded. `millis` is the time of change events.
+    pub fn each(
+        &self,
+        kinds: &Int16Array,
+        rows: &RecordBatch,
+        millis: u64,
+        mut send: impl FnMut(Encoded<'_>) -> Result<()>,
+    ) -> Result<Vec<(usize, Error)>> {
+        let key_rows = rows.project(&self.key_columns)?;
+        let (keys, values) = (Prepared::new(&self.key, &key_rows)?, Prepared::new(&self.value, rows)?);
+        let source = serde_json::json!({ "connector": "eddyline", "name": self.sink, "ts_ms": millis }).to_string();
+        let (mut key, mut value, mut rejected) = (Vec::new(), Vec::new(), Vec::new());
+        for (row, kind) in kinds.values().iter().copied().enumerate().filter(|(_, kind)| !matches!(*kind, change::BEFORE | change::SKIPPED))
+        {
+            key.clear();
+            value.clear();
+            let has_key = !self.key_columns.is_empty();
+            let written = if has_key { keys.row(row, &mut key) } else { Ok(()) }.and_then(|()| match (self.format, kind) {
+                (Format::Debezium, _) => event(&values, row, kind, &source, millis, &mut value),
+                (_, change::DELETE) => Ok(()),
+                _ => values.row(row, &mut value),
+            });
+            if let Err(error) = written {
+                rejected.push((row, error));
+                continue;
+            }
+            let message = Encoded { row, key: has_key.then_some(&key), value: Some(&value) };
+            if kind != change::DELETE || self.format == Format::Debezium {
+                send(message)?;
+            }
+            if kind == change::DELETE {
+                // A tombstone lets the broker forget the key.
+                send(Encoded { value: None, ..message })?;
             }
         }
-        out.extend_from_slice(format!(",\"op\":\"{op}\",").as_bytes());
-        out.extend_from_slice(self.source.as_bytes());
+        Ok(rejected)
     }
+}
+
+fn event(values: &Prepared<'_>, row: usize, kind: i16, source: &str, millis: u64, out: &mut Vec<u8>) -> Result<()> {
+    let (before, after, op) = match kind {
+        change::DELETE => (Some(row), None, "d"),
+        change::AFTER => (row.checked_sub(1), Some(row), "u"),
+        _ => (None, Some(row), "c"),
+    };
+    if let Prepared::Binary(encoder, columns) = values {
+        let [before, after] = [before, after].map(|row| row.map_or(Datum::Null, |row| record(columns, row)));
+        let time = Datum::Integer(millis as i64);
+        let fields = [("before", before), ("after", after), ("op", Datum::text(op)), ("source", Datum::Json(source)), ("ts_ms", time)];
+        return encoder.write(&Datum::Record(fields.map(|(name, value)| (name.into(), value)).into()), out);
+    }
+    for (name, row) in [("{\"before\":", before), (",\"after\":", after)] {
+        out.extend_from_slice(name.as_bytes());
+        match row {
+            Some(row) => values.row(row, out)?,
+            None => out.extend_from_slice(b"null"),
+        }
+    }
+    out.extend_from_slice(format!(",\"op\":\"{op}\",\"source\":{source},\"ts_ms\":{millis}}}").as_bytes());
+    Ok(())
 }
 
 #[cfg(test)]
@@ -116,17 +174,16 @@ mod tests {
     use arrow::array::{ArrayRef, Int32Array, StringArray};
     use std::sync::Arc;
 
-    fn messages(envelope: Envelope) -> Vec<String> {
+    fn messages(format: Format) -> Vec<String> {
         let kinds = Int16Array::from(vec![change::PUT, change::BEFORE, change::AFTER, change::DELETE]);
         let id = Arc::new(Int32Array::from(vec![1, 2, 2, 3])) as ArrayRef;
         let name = Arc::new(StringArray::from(vec![Some("a"), Some("b"), None, Some("d")])) as ArrayRef;
         let rows = RecordBatch::try_from_iter_with_nullable([("id", id, true), ("name", name, true)]).unwrap();
-        let keys = rows.project(&[0]).unwrap();
         let text = |bytes: Option<&[u8]>| bytes.map_or("-".to_owned(), |b| String::from_utf8(b.to_vec()).unwrap());
         let mut told = Vec::new();
-        let messages = JsonMessages::new(envelope, &kinds, &rows, Some(&keys), "s", 5);
+        let messages = MessageEncoder { format, value: RowEncoder::Json, key: RowEncoder::Json, key_columns: vec![0], sink: "s".into() };
         messages
-            .each(|(key, value)| {
+            .each(&kinds, &rows, 5, |Encoded { key, value, .. }| {
                 told.push(format!("{} {}", text(key), text(value)));
                 Ok(())
             })
@@ -137,7 +194,7 @@ mod tests {
     #[test]
     fn changes_become_messages() {
         let upserts = [r#"{"id":1} {"id":1,"name":"a"}"#, r#"{"id":2} {"id":2,"name":null}"#, r#"{"id":3} -"#];
-        assert_eq!(messages(Envelope::Upsert), upserts);
+        assert_eq!(messages(Format::Upsert), upserts);
         let source = r#""source":{"connector":"eddyline","name":"s","ts_ms":5},"ts_ms":5}"#;
         let debezium = [
             format!(r#"{{"id":1}} {{"before":null,"after":{{"id":1,"name":"a"}},"op":"c",{source}"#),
@@ -145,8 +202,8 @@ mod tests {
             format!(r#"{{"id":3}} {{"before":{{"id":3,"name":"d"}},"after":null,"op":"d",{source}"#),
             r#"{"id":3} -"#.to_owned(),
         ];
-        assert_eq!(messages(Envelope::Debezium), debezium);
-        for message in messages(Envelope::Debezium).iter().take(3) {
+        assert_eq!(messages(Format::Debezium), debezium);
+        for message in messages(Format::Debezium).iter().take(3) {
             let value = message.split_once(' ').unwrap().1;
             serde_json::from_str::<serde_json::Value>(value).unwrap();
         }

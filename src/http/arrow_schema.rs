@@ -45,6 +45,10 @@ fn is_good(field: Field<'_>) -> bool {
         Type::FixedSizeList => {
             children().count() == 1 && children().all(is_good) && field.type_as_fixed_size_list().is_some_and(|l| l.listSize() >= 0)
         }
+        Type::Map => {
+            let is_pair = |entry: Field<'_>| entry.type_type() == Type::Struct_ && entry.children().is_some_and(|both| both.len() == 2);
+            field.type_as_map().is_some() && children().count() == 1 && children().all(|entry| is_pair(entry) && is_good(entry))
+        }
         Type::Struct_ => children().all(is_good),
         _ => false,
     }

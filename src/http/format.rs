@@ -9,6 +9,7 @@ use arrow::datatypes::SchemaRef;
 use arrow_ipc::writer::StreamWriter;
 use bytes::Bytes;
 use eddyline_env::spawn;
+use eddyline_formats::csv::CsvWriter;
 use eddyline_formats::json_rows::{self, JsonRows};
 use eddyline_session::{Account, Charge, Notice, Outcome, Session, Severity};
 use eddyline_types::{Epoch, Error, SqlState};
@@ -25,7 +26,7 @@ const PARTS: usize = 4;
 pub(crate) enum Format {
     Json,
     Ndjson,
-    Csv,
+    Csv(CsvWriter),
     Arrow,
 }
 
@@ -43,7 +44,7 @@ impl Format {
             match part.split(';').next().unwrap_or_default().trim().to_ascii_lowercase().as_str() {
                 "" | "*/*" | "application/*" | "application/json" | "text/html" => return Ok(Format::Json),
                 "application/x-ndjson" | "application/ndjson" | "application/jsonl" => return Ok(Format::Ndjson),
-                "text/csv" | "text/*" => return Ok(Format::Csv),
+                "text/csv" | "text/*" => return csv_options(part).map(Format::Csv),
                 "application/vnd.apache.arrow.stream" => return Ok(Format::Arrow),
                 _ => {}
             }
@@ -57,9 +58,21 @@ impl Format {
         match self {
             Format::Json => "application/json",
             Format::Ndjson => "application/x-ndjson",
-            Format::Csv => "text/csv; charset=utf-8",
+            Format::Csv(_) => "text/csv; charset=utf-8",
             Format::Arrow => "application/vnd.apache.arrow.stream",
         }
+    }
+}
+
+/// What the parameters of `text/csv` ask for.
+fn csv_options(media_type: &str) -> Result<CsvWriter, Failure> {
+    let mut parameters = media_type.split(';').filter_map(|parameter| parameter.split_once('='));
+    let value =
+        parameters.find(|(name, _)| name.trim().eq_ignore_ascii_case("escape_formulas")).map(|(_, value)| value.trim().trim_matches('"'));
+    match value {
+        None | Some("false") => Ok(CsvWriter::default()),
+        Some("true") => Ok(CsvWriter { escapes_formulas: true, ..CsvWriter::default() }),
+        Some(other) => Err(Failure::bad_request(format!("escape_formulas is true or false, not \"{other}\""))),
     }
 }
 
@@ -248,7 +261,10 @@ struct Encoder {
 
 impl Encoder {
     fn new(format: Format, schema: &SchemaRef) -> Result<Self, Error> {
-        let out = if format == Format::Csv { crate::csv::header(schema.fields().iter().map(|f| f.name())) } else { vec![] };
+        let mut out = vec![];
+        if let Format::Csv(writer) = format {
+            writer.header(schema.fields().iter().map(|f| f.name()), &mut out);
+        }
         let arrow = if format == Format::Arrow { Some(StreamWriter::try_new(vec![], schema)?) } else { None };
         Ok(Encoder { format, out, arrow, finished: false })
     }
@@ -256,7 +272,7 @@ impl Encoder {
     fn write(&mut self, batch: &RecordBatch) -> Result<(), Error> {
         match (self.format, &mut self.arrow) {
             (_, Some(writer)) => writer.write(batch)?,
-            (Format::Csv, None) => crate::csv::write(batch, &mut self.out),
+            (Format::Csv(writer), None) => writer.rows(batch, &mut self.out),
             (_, None) => {
                 let rows = JsonRows::new(batch);
                 for row in 0..batch.num_rows() {
@@ -293,7 +309,8 @@ mod tests {
     fn the_first_known_format_wins() {
         for (accept, format) in [
             ("*/*", Format::Json),
-            ("image/png, text/csv;q=0.5", Format::Csv),
+            ("image/png, text/csv;q=0.5", Format::Csv(CsvWriter::default())),
+            ("text/csv; escape_formulas=true", Format::Csv(CsvWriter { escapes_formulas: true, ..CsvWriter::default() })),
             ("application/x-ndjson", Format::Ndjson),
             ("application/vnd.apache.arrow.stream, */*", Format::Arrow),
         ] {

@@ -1,10 +1,10 @@
 //! Rows of a relation: filtered by equality, or looked up by key.
 
 use crate::app::App;
+use crate::body::undefined;
 use crate::description::StatementResult;
 use crate::failure::Failure;
 use crate::format::{Answer, Format, Shape, notices_member, result_json, stream};
-use crate::objects::undefined;
 use crate::page::{Next, Page};
 use crate::query::{self, RelationName, ident};
 use crate::run;
@@ -175,7 +175,7 @@ fn positions(relation: &Relation, names: Option<&[String]>) -> Result<Vec<usize>
     let seen = relation.columns.iter().enumerate().filter(|(_, column)| !column.hidden);
     let seen: Vec<(usize, &str)> = seen.map(|(i, column)| (i, column.name.as_str())).collect();
     let Some(names) = names else { return Ok(seen.into_iter().map(|(i, _)| i).collect()) };
-    let place = |name: &String| seen.iter().find(|(_, n)| n == name).map(|(i, _)| *i).ok_or_else(|| undefined(relation, name));
+    let place = |name: &String| seen.iter().find(|(_, n)| n == name).map(|(i, _)| *i).ok_or_else(|| undefined(relation, name).into());
     names.iter().map(place).collect()
 }
 

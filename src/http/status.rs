@@ -150,7 +150,9 @@ pub(crate) async fn graph(app: web::Data<App>) -> HttpResponse {
         .relations
         .values()
         .map(|r| {
-            let depends_on: Vec<u32> = r.depends_on.iter().map(|id| id.0).collect();
+            // Rows flow from a sink into its table.
+            let writers = catalog.dependents(r.id).filter(|sink| sink.target_table() == Some(r.id)).map(|sink| sink.id);
+            let depends_on: Vec<u32> = r.depends_on.iter().copied().filter(|id| Some(*id) != r.target_table()).chain(writers).map(|id| id.0).collect();
             let output = catalog.output_of(r.id).map(|id| id.0);
             json!({ "id": r.id.0, "schema": r.schema_name, "name": r.name, "kind": r.kind.name(), "depends_on": depends_on, "output": output })
         })

@@ -1,32 +1,62 @@
-//! Gives the worker's connectors their secrets and their changed options.
+//! Gives the worker's connectors their secrets, their column defaults and their changed options.
 
 use eddyline_actors::{OpenSink, OpenSource, SourceOpening, Worker};
-use eddyline_connect::{Redactor, SinkOpening, Vault};
+use eddyline_connect::{ReaderStart, Redactor, SinkOpening, Vault};
 use eddyline_raft_meta::Meta;
+use eddyline_session::{Frontend, column_defaults, open_table_sink};
+use eddyline_types::Error;
 use std::sync::Arc;
+use tokio::sync::watch;
 
 /// Opens readers with the secrets that their options name.
 pub(super) fn open_source(vault: &Arc<Vault>, meta: &Meta) -> OpenSource {
     let (vault, meta) = (vault.clone(), meta.clone());
     Arc::new(move |opening: SourceOpening| {
         let spec = vault.reveal(&opening.spec, &meta.catalog().secrets);
+        let defaults = column_defaults(&meta.catalog(), &opening.spec.columns);
         Box::pin(async move {
-            let spec = spec?;
-            Redactor::new(&opening.spec, &spec).reader(eddyline_connect::open(&spec, opening.index, opening.count, opening.offsets).await)
+            let (spec, start) = (spec?, ReaderStart { index: opening.index, count: opening.count, offsets: opening.offsets, defaults });
+            Redactor::new(&opening.spec, &spec).reader(eddyline_connect::open(&spec, start))
         })
     })
 }
 
-/// Opens writers with the secrets that their options name.
-pub(super) fn open_sink(vault: &Arc<Vault>, meta: &Meta) -> OpenSink {
+/// Opens writers with the secrets that their options name. A sink into a table needs the node's frontend, which starts later.
+pub(super) fn open_sink(vault: &Arc<Vault>, meta: &Meta, frontend: watch::Receiver<Option<Frontend>>) -> OpenSink {
     let (vault, meta) = (vault.clone(), meta.clone());
     Arc::new(move |opening: SinkOpening| {
         let spec = vault.reveal(&opening.spec, &meta.catalog().secrets);
+        let mut frontend = frontend.clone();
         Box::pin(async move {
+            if opening.spec.target_table().is_some() {
+                let started = frontend.wait_for(Option::is_some).await.ok().and_then(|frontend| frontend.clone());
+                return open_table_sink(&started.ok_or_else(|| Error::cancelled("the node is stopping"))?, opening);
+            }
             let spec = spec?;
             Redactor::new(&opening.spec, &spec).writer(eddyline_connect::open_sink(SinkOpening { spec, ..opening }).await)
         })
     })
+}
+
+/// The frontend, lent to the worker's sinks. It holds the worker itself, so it is taken back when the node stops.
+pub(super) struct Lent(watch::Sender<Option<Frontend>>);
+
+impl Lent {
+    pub(super) fn new(to: watch::Sender<Option<Frontend>>, frontend: Frontend) -> Self {
+        to.send_replace(Some(frontend));
+        Lent(to)
+    }
+
+    /// Lends it until the task is cancelled.
+    pub(super) async fn keep(self) {
+        std::future::pending().await
+    }
+}
+
+impl Drop for Lent {
+    fn drop(&mut self) {
+        self.0.send_replace(None);
+    }
 }
 
 /// Running connectors hear of ALTER .. SET.

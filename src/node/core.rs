@@ -4,7 +4,7 @@
 //! reaches the object store and other nodes through what it is given, so a simulation runs many on one thread.
 
 use super::compactor::LeaseHolder;
-use super::connectors::{open_sink, open_source, tell_options};
+use super::connectors::{Lent, open_sink, open_source, tell_options};
 use super::locks::LockService;
 use super::ownership::Ownership;
 use super::queues::Queues;
@@ -29,7 +29,7 @@ use eddyline_types::{Error, NodeId};
 use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 /// How long the last checkpoint of a shutdown may take.
@@ -103,14 +103,14 @@ impl Assembly<'_> {
         }
     }
 
-    async fn start_worker(&self) -> Result<Worker> {
+    async fn start_worker(&self, frontend: watch::Receiver<Option<Frontend>>) -> Result<Worker> {
         let (config, store, Foundation { node, meta, vault, peers, .. }) = (self.config, &self.store, &self.base);
         let mut settings = WorkerConfig {
             backfill_rows: config.backfill_rows,
             keeps_past: !config.time_travel_retention.is_zero(),
             state_bytes: memory::state_share(config.memory_limit_bytes),
             open_source: open_source(vault, meta),
-            open_sink: open_sink(vault, meta),
+            open_sink: open_sink(vault, meta, frontend),
             ..WorkerConfig::default()
         };
         match peers {
@@ -192,10 +192,12 @@ impl Core {
         let assembly = Assembly { config, base, store, stop: CancellationToken::new() };
         assembly.follow_meta();
         let compacts = assembly.has(Role::Compactor);
-        let worker = if compacts || assembly.has(Role::Compute) { Some(assembly.start_worker().await?) } else { None };
+        let (lent, for_sinks) = watch::channel(None);
+        let worker = if compacts || assembly.has(Role::Compute) { Some(assembly.start_worker(for_sinks).await?) } else { None };
         let compaction =
             worker.as_ref().filter(|_| compacts).map(|worker| assembly.start_compaction(worker, infrastructure.garbage_interval));
         let (frontend, system) = assembly.start_sessions(worker.as_ref())?;
+        assembly.background("lend-frontend", Box::pin(Lent::new(lent, frontend.clone()).keep()));
         frontend.drop_temporary(None);
         if assembly.has(Role::Frontend) {
             frontend.finish_upgrade().await.map_err(plain)?;

@@ -134,7 +134,8 @@ impl SystemState for NodeSystem {
     }
 
     fn sources(&self) -> Vec<SourceRow> {
-        let row = |s: SourceDetail| SourceRow { source: s.source, job: s.job, split: s.split, offset: s.offset, end: s.end };
+        let row =
+            |s: SourceDetail| SourceRow { source: s.source, job: s.job, split: s.split, offset: s.offset, end: s.end, outage: s.outage };
         self.figures(Worker::sources, |f| f.sources.clone()).into_iter().map(row).collect()
     }
 
@@ -145,6 +146,7 @@ impl SystemState for NodeSystem {
             backlog: s.backlog,
             caught_up_ms: s.caught_up_ms,
             error: s.error,
+            is_stopped: s.is_stopped,
         };
         self.figures(Worker::sinks, |f| f.sinks.clone()).into_iter().map(row).collect()
     }

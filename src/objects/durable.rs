@@ -67,6 +67,23 @@ impl Directory {
         written.await.map_err(|e| Error::internal(format!("the task that writes object \"{name}\" ended: {e}")))?
     }
 
+    /// The same unless the name is taken; returns whether it was free. A link fails where a rename would replace.
+    pub(crate) async fn write_if_absent(&self, name: &str, bytes: Bytes) -> Result<bool> {
+        let own = format!("{TEMPORARY}{:016x}", random::next_u64());
+        self.write(&own, bytes).await?;
+        let (own, path) = (self.path(&own), self.path(name));
+        let linked = spawn::blocking(move || {
+            let linked = path.parent().map_or(Ok(()), std::fs::create_dir_all).and_then(|()| std::fs::hard_link(&own, &path));
+            // Only space is at stake.
+            let _ = std::fs::remove_file(&own);
+            match linked {
+                Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => Ok(false),
+                other => other.map(|()| true).map_err(|error| map_io("write", &path, error)),
+            }
+        });
+        linked.await.map_err(|e| Error::internal(format!("the task that writes object \"{name}\" ended: {e}")))?
+    }
+
     /// Fsyncs the directory of an object, and the parent of each directory that may be new.
     pub(crate) async fn sync_parents(&self, name: &str) -> Result<()> {
         let mut directories = vec![];

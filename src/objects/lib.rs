@@ -2,7 +2,7 @@
 //!
 //! Reading order: [`url`] (which store a URL names), [`durable`] (what a local filesystem needs beyond a write), [`remote`] (what a store behind a
 //! network needs), this file (the handle).
-//! Objects are written once under unique names and never changed, so nothing here locks, compares or overwrites.
+//! Objects are written once under unique names and never changed, so nothing here locks or overwrites.
 
 mod disk_cache;
 mod durable;
@@ -71,6 +71,19 @@ impl Objects {
         let result = request("write", name, self.put_inner(name, bytes).boxed()).await;
         observe("put", size, &result);
         result
+    }
+
+    /// Writes a small object durably, unless there is one of that name. Returns whether it did.
+    pub async fn put_if_absent(&self, name: &str, bytes: Bytes) -> Result<bool> {
+        let Some(directory) = &self.directory else {
+            return match self.operator.write_with(name, bytes).if_not_exists(true).await {
+                Ok(_) => Ok(true),
+                Err(e) if e.kind() == opendal::ErrorKind::ConditionNotMatch => Ok(false),
+                Err(e) => Err(failure::map("write", name, e)),
+            };
+        };
+        let is_new = directory.write_if_absent(name, bytes).await?;
+        directory.sync_parents(name).await.map(|()| is_new)
     }
 
     async fn put_inner(&self, name: &str, bytes: Bytes) -> Result<()> {

@@ -6,7 +6,7 @@ use super::backfill::{Backfill, BackfillSpec};
 use super::expand::{Expand, Unnest};
 use super::join::HashJoin;
 use super::linear::{Blackhole, Filter, Project, RowId};
-use super::materialize::{Keyed, Multiset, Overwrite};
+use super::materialize::{Keyed, Multiset, Overwrite, PartialRows};
 use super::ordered::Ordered;
 use super::recursion::{Recursion, Term, TermStep, rounds_behind};
 use super::sink::{Handover, LogWriter};
@@ -52,7 +52,11 @@ pub fn chain_operator(spec: &ShardSpec<'_>, node: &Node, input: &SchemaRef) -> R
         NodeKind::Window(window) => Box::new(Ordered::window(window, input, &node.schema, spec.table(window.rows.state)?)?),
         NodeKind::Materialize(m) => match m.mode {
             MaterializeMode::Keyed => Box::new(Keyed::new(spec.table(m.table)?)?),
-            MaterializeMode::Overwrite => Box::new(Overwrite::new(spec.table(m.table)?)?),
+            MaterializeMode::Overwrite => {
+                let table = spec.table(m.table)?;
+                let partial = PartialRows::of(spec.graph, &table)?;
+                Box::new(Overwrite::new(table)?.completing(partial))
+            }
             MaterializeMode::Multiset => Box::new(Multiset::new(spec.table(m.table)?)?),
         },
         NodeKind::Sink(sink) => match &sink.log {

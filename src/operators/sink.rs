@@ -10,12 +10,14 @@ use arrow::array::{ArrayRef, AsArray, Int16Array, Int64Array, UInt32Array, new_n
 use arrow::compute;
 use arrow::datatypes::{Int64Type, SchemaRef};
 use eddyline_protocol::plan::{SinkLog, SinkMode, change};
+use eddyline_protocol::report::MAX_RECORDS_PER_EPOCH;
 use eddyline_protocol::table::KeyColumn;
-use eddyline_protocol::{Barrier, BarrierKind, TableDesc, TableWrite};
-use eddyline_types::{Chunk, Error, Result};
+use eddyline_protocol::{Barrier, BarrierKind, ErrorRecord, TableDesc, TableWrite};
+use eddyline_types::{Chunk, Epoch, Error, Result};
+use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Rows of one write.
 const PIECE: usize = 1 << 15;
@@ -27,6 +29,51 @@ pub struct Handover {
     pub written: AtomicI64,
     /// The target has taken what comes before this position.
     pub delivered: AtomicI64,
+    rejected: Mutex<Rejected>,
+}
+
+/// Rows that the target has rejected, on their way to the errors table.
+#[derive(Debug, Default)]
+struct Rejected {
+    /// By position.
+    waiting: BTreeMap<i64, ErrorRecord>,
+    /// The last checkpoint that took some.
+    recorded_in: Epoch,
+}
+
+impl Handover {
+    fn rejected(&self) -> MutexGuard<'_, Rejected> {
+        self.rejected.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The change at a position is to be recorded as an error. It stays in the log until then.
+    pub fn reject(&self, position: i64, record: ErrorRecord) {
+        self.rejected().waiting.insert(position, record);
+    }
+
+    /// Rejected rows that no checkpoint has taken yet.
+    pub fn unrecorded(&self) -> usize {
+        self.rejected().waiting.len()
+    }
+
+    /// Whether all rejected rows are in the errors table as of this epoch.
+    pub fn is_recorded(&self, committed: Epoch) -> bool {
+        let rejected = self.rejected();
+        rejected.waiting.is_empty() && rejected.recorded_in <= committed
+    }
+
+    /// Takes as many records as one epoch keeps. Returns the position before which the log may be dropped.
+    fn take_records(&self, epoch: Epoch, records: &mut Vec<ErrorRecord>) -> i64 {
+        // Read first: a row is rejected before the position passes it.
+        let delivered = self.delivered.load(Ordering::Relaxed);
+        let mut rejected = self.rejected();
+        if !rejected.waiting.is_empty() {
+            rejected.recorded_in = epoch;
+        }
+        // The other half is left to the operators before this one.
+        records.extend(std::iter::from_fn(|| rejected.waiting.pop_first()).take(MAX_RECORDS_PER_EPOCH / 2).map(|(_, record)| record));
+        rejected.waiting.keys().next().map_or(delivered, |first| delivered.min(*first))
+    }
 }
 
 /// See the module's documentation.
@@ -190,7 +237,7 @@ impl Operator for LogWriter {
             return Ok(());
         }
         // What is delivered now is committed, so it is in the log: this checkpoint's rows are behind it.
-        let delivered = self.handover.delivered.load(Ordering::Relaxed).min(self.next);
+        let delivered = self.handover.take_records(barrier.epoch, &mut cx.errors).min(self.next);
         let before = (self.next, self.first, self.born);
         if delivered > self.first {
             self.drop_positions(self.first..delivered, cx)?;

@@ -3,9 +3,9 @@
 //! Each column has a copy of its type's definition, so writers and the binder need no lookup. The type itself is a relation with
 //! one hidden column.
 
-use crate::{Catalog, ColumnDef, TextLength};
+use crate::{Catalog, ColumnDef, Fragment, Head, TextLength};
 use arrow::datatypes::DataType;
-use eddyline_types::{ObjectId, sql_types};
+use eddyline_types::{Error, ObjectId, Result, SqlState, sql_types};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -33,6 +33,18 @@ impl DeclaredType {
     /// Whether it is or contains an enum.
     pub fn has_enum(&self) -> bool {
         self.has(&|declared| declared.labels.is_some())
+    }
+}
+
+impl TextLength {
+    /// A text as the column stores it: only blanks may be cut off. Error: 22001.
+    pub fn fit(self, text: &str) -> Result<&str> {
+        let text = if self.blanks_ignored { text.trim_end_matches(' ') } else { text };
+        let Some((end, _)) = text.char_indices().nth(self.chars as usize) else { return Ok(text) };
+        if text[end..].bytes().all(|b| b == b' ') {
+            return Ok(&text[..end]);
+        }
+        Err(Error::user(SqlState::STRING_TRUNCATION, format!("value too long for type {}({})", self.type_name(), self.chars)))
     }
 }
 
@@ -76,7 +88,18 @@ impl Catalog {
         for relation in self.relations.values_mut().filter(|r| r.id == id || r.columns.iter().any(|column| column.uses_type(id))) {
             // The type's own column was made before it had an id.
             let wanted = Some(id).filter(|id| *id != relation.id);
-            set_labels(&mut Arc::make_mut(relation).columns, wanted, labels);
+            let relation = Arc::make_mut(relation);
+            set_labels(&mut relation.columns, wanted, labels);
+            relation.spec.iter_mut().for_each(|spec| set_labels(&mut spec.columns, wanted, labels));
+        }
+        let reads =
+            |fragment: &Fragment| matches!(&fragment.head, Head::Source { spec, .. } if spec.columns.iter().any(|c| c.uses_type(id)));
+        for job in self.jobs.values_mut().filter(|job| job.graph.fragments.iter().any(reads)) {
+            for fragment in &mut Arc::make_mut(&mut Arc::make_mut(job).graph).fragments {
+                if let Head::Source { spec, .. } = &mut fragment.head {
+                    set_labels(&mut spec.columns, Some(id), labels);
+                }
+            }
         }
     }
 

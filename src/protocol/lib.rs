@@ -10,6 +10,7 @@ pub mod catalog;
 pub mod chunk_bytes;
 pub mod codec;
 mod codec_1;
+pub mod connector;
 pub mod control;
 pub mod declared;
 pub mod fence;

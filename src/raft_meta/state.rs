@@ -536,10 +536,11 @@ impl MetaState {
     fn alter_table(&mut self, new: &Relation, graph: Option<&FragmentGraph>, from: &[ColumnDef]) -> Result<Outcome, Refusal> {
         let changed = || Refusal::new(RefusalCode::Changed, format!("table \"{}\" was altered at the same time", new.name));
         let known = self.catalog.relations.get(&new.id).filter(|r| r.columns == from).ok_or_else(changed)?;
-        let job = self.catalog.jobs.get(&new.id.into()).cloned().ok_or_else(changed)?;
+        // A source has no job.
+        let job = self.catalog.jobs.get(&new.id.into()).cloned();
         let graph = match graph {
             Some(graph) => {
-                let mut graph = graph.clone();
+                let (mut graph, job) = (graph.clone(), job.ok_or_else(changed)?);
                 if !graph.take_over(job.id, &job.graph) {
                     let mut refusal = Refusal::new(RefusalCode::NotReady, format!("table \"{}\" cannot be altered", new.name));
                     refusal.detail = Some("Its plan was made by an older version and has other parts.".into());
@@ -582,7 +583,7 @@ impl MetaState {
             });
         }
         catalog.relations.insert(new.id, Arc::new(altered));
-        if let (Some(graph), Some(job)) = (graph, catalog.jobs.get_mut(&job.id)) {
+        if let (Some(graph), Some(job)) = (graph, catalog.jobs.get_mut(&new.id.into())) {
             Arc::make_mut(job).graph = graph;
         }
         Ok(Outcome::Done)

@@ -5,7 +5,7 @@ use arrow::array::{Array, Int32Array, StructArray};
 use arrow::array::{ArrayRef, AsArray, RecordBatch, StringArray};
 use eddyline_expr::functions::enums::{map_elements, unknown_label};
 use eddyline_protocol::{ColumnDef, Relation, TextLength};
-use eddyline_types::{Error, Result, SqlState};
+use eddyline_types::Result;
 use std::sync::Arc;
 
 /// Rows that a statement writes (as for [`crate::dml::DmlRequest::rows`]) as their columns store them. Errors: 22001, 22P02.
@@ -48,16 +48,6 @@ fn fitted(column: &ArrayRef, length: TextLength) -> Result<ArrayRef> {
     if texts.iter().flatten().all(fits) {
         return Ok(column.clone());
     }
-    let kept = texts.iter().map(|text| text.map(|text| cut(text, length)).transpose());
+    let kept = texts.iter().map(|text| text.map(|text| length.fit(text)).transpose());
     Ok(Arc::new(kept.collect::<Result<StringArray>>()?))
-}
-
-fn cut(text: &str, length: TextLength) -> Result<&str> {
-    let text = if length.blanks_ignored { text.trim_end_matches(' ') } else { text };
-    let Some((end, _)) = text.char_indices().nth(length.chars as usize) else { return Ok(text) };
-    if text[end..].bytes().all(|b| b == b' ') {
-        return Ok(&text[..end]);
-    }
-    let message = format!("value too long for type {}({})", length.type_name(), length.chars);
-    Err(Error::user(SqlState::STRING_TRUNCATION, message))
 }

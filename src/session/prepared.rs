@@ -88,6 +88,7 @@ fn kind(bound: &Bound) -> &'static str {
         Bound::Compound(_) => "update",
         Bound::CreateRelation(_)
         | Bound::FindColumns { .. }
+        | Bound::RefreshSchema(_)
         | Bound::InSteps { .. }
         | Bound::CreateSchema { .. }
         | Bound::ChangeCatalog { .. }
@@ -227,6 +228,7 @@ impl<'a> Binder<'a> {
             Bound::CreateRelation(_)
             | Bound::CreateSchema { .. }
             | Bound::FindColumns { .. }
+            | Bound::RefreshSchema(_)
             | Bound::ChangeCatalog { .. }
             | Bound::AlterTable(_)
             | Bound::Replace(_)

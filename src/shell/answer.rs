@@ -1,11 +1,46 @@
 //! What statements answer, for people and for programs.
 
+use futures::StreamExt;
+use std::io::Write;
 use tokio_postgres::error::ErrorPosition;
 use tokio_postgres::types::Type;
 use tokio_postgres::{Client, SimpleQueryMessage};
 
 /// Runs statements and prints what they answer; the number of rows, or `None` after an error.
 pub(super) async fn answer(client: &Client, sql: &str) -> Option<usize> {
+    // COPY has a protocol of its own. A text that does not parse is left to the server.
+    let statements = if sql.to_ascii_lowercase().contains("copy") { eddyline_session::parse(sql).unwrap_or_default() } else { Vec::new() };
+    if statements.iter().all(|statement| statement.copies_out().is_none()) {
+        return query(client, sql).await;
+    }
+    let mut rows = 0;
+    for statement in statements {
+        rows += match statement.copies_out() {
+            None => query(client, &statement.text).await?,
+            Some(true) => copy_out(client, &statement.text).await.map_err(|error| eprintln!("{error}")).ok()?,
+            Some(false) => {
+                eprintln!(
+                    "ERROR: COPY FROM STDIN is not supported in this shell\nHINT: Use psql, or POST the rows to /v1/tables/{{name}}/rows."
+                );
+                return None;
+            }
+        };
+    }
+    Some(rows)
+}
+
+/// Prints the rows of a COPY as they come; how many messages there were.
+async fn copy_out(client: &Client, sql: &str) -> Result<usize, String> {
+    let mut data = std::pin::pin!(client.copy_out(sql).await.map_err(|error| describe(&error) + &place(&error, sql).unwrap_or_default())?);
+    let (mut out, mut messages) = (std::io::stdout(), 0);
+    while let Some(bytes) = data.next().await {
+        out.write_all(&bytes.map_err(|error| describe(&error))?).map_err(|error| error.to_string())?;
+        messages += 1;
+    }
+    out.flush().map(|()| messages).map_err(|error| error.to_string())
+}
+
+async fn query(client: &Client, sql: &str) -> Option<usize> {
     let messages = match client.simple_query(sql).await {
         Ok(messages) => messages,
         Err(error) => {

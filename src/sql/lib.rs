@@ -21,3 +21,4 @@ pub use bind::{bind, with_readers, without, without_secrets};
 pub use parse::{parse, parse_within, weight};
 pub use statement::{BindContext, Bound, NoSystemTables, Parsed, SystemTables};
 pub use stream::explain::without_marks;
+pub use stream::table::column_default;

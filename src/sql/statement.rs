@@ -38,6 +38,13 @@ pub struct Parsed {
     pub(crate) positions: Arc<crate::parse::Positions>,
 }
 
+impl Parsed {
+    /// For a COPY, whether its rows go to the client.
+    pub fn copies_out(&self) -> Option<bool> {
+        if let crate::parse::Tree::Copy(copy) = &self.tree { Some(copy.to) } else { None }
+    }
+}
+
 /// What names and settings mean while a statement is bound.
 #[derive(Clone, Copy)]
 pub struct BindContext<'a> {
@@ -97,6 +104,8 @@ pub enum Bound {
     CreateRelation(Box<CreateRelation>),
     /// CREATE SOURCE or TABLE whose columns a schema registry knows: they belong between the two parts of the statement.
     FindColumns { spec: Box<ConnectorSpec>, before: String, after: String },
+    /// REFRESH SCHEMA: the relation gets the columns of its schema that it lacks.
+    RefreshSchema(Box<Relation>),
     /// Other statements in its place, one after the other. If a later one fails, `undo` takes the first one back. `tag`: the answer, with the rows of the
     /// last one if it is SELECT.
     InSteps { statements: Vec<String>, undo: Option<String>, tag: &'static str },

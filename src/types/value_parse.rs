@@ -103,7 +103,8 @@ pub(crate) fn invalid(data_type: &DataType, text: &str) -> Error {
     Error::user(state, format!("invalid input syntax for type {name}: \"{text}\""))
 }
 
-fn out_of_range(data_type: &DataType, text: &str) -> Error {
+/// 22003 for a text.
+pub fn out_of_range(data_type: &DataType, text: &str) -> Error {
     let name = name_for_errors(data_type);
     Error::user(SqlState::NUMERIC_OUT_OF_RANGE, format!("value \"{text}\" is out of range for type {name}"))
 }
@@ -115,7 +116,8 @@ fn name_for_errors(data_type: &DataType) -> String {
     name.trim_end_matches(" without time zone").to_owned()
 }
 
-fn parse_bool(text: &str) -> Result<bool> {
+/// The words of PostgreSQL, and their unique prefixes.
+pub fn parse_bool(text: &str) -> Result<bool> {
     let word = text.trim().to_ascii_lowercase();
     match word.as_str() {
         "1" | "on" => return Ok(true),
@@ -130,7 +132,8 @@ fn parse_bool(text: &str) -> Result<bool> {
     Err(invalid(&DataType::Boolean, text))
 }
 
-fn parse_int<T: TryFrom<i128>>(data_type: &DataType, text: &str) -> Result<T> {
+/// A whole number that fits `T`. `data_type` is named in errors.
+pub fn parse_int<T: TryFrom<i128>>(data_type: &DataType, text: &str) -> Result<T> {
     let digits = text.trim();
     match digits.parse::<i128>() {
         Ok(value) => T::try_from(value).map_err(|_| out_of_range(data_type, text)),
@@ -141,7 +144,8 @@ fn parse_int<T: TryFrom<i128>>(data_type: &DataType, text: &str) -> Result<T> {
     }
 }
 
-fn parse_float(data_type: &DataType, text: &str) -> Result<f64> {
+/// A floating-point number; finite text that overflows is an error.
+pub fn parse_float(data_type: &DataType, text: &str) -> Result<f64> {
     let digits = text.trim();
     let value: f64 = digits.parse().map_err(|_| invalid(data_type, text))?;
     if value.is_infinite() && digits.bytes().any(|b| b.is_ascii_digit()) {
@@ -178,6 +182,16 @@ impl Mantissa for i256 {
 /// A NUMERIC without precision.
 pub fn parse_numeric(text: &str) -> Result<i256> {
     parse_decimal(text, sql_types::DEFAULT_NUMERIC.0, sql_types::DEFAULT_NUMERIC.1)
+}
+
+/// A NUMERIC of up to 38 digits, times `10^scale`.
+pub fn parse_decimal128(text: &str, precision: u8, scale: i8) -> Result<i128> {
+    parse_decimal(text, precision, scale)
+}
+
+/// A NUMERIC of up to 76 digits, times `10^scale`.
+pub fn parse_decimal256(text: &str, precision: u8, scale: i8) -> Result<i256> {
+    parse_decimal(text, precision, scale)
 }
 
 /// Rounds half away from zero to the scale, as Postgres does.

@@ -49,6 +49,7 @@ mod passwords;
 mod past;
 mod paused;
 mod postgres;
+mod producers;
 mod quarantine;
 mod recover;
 mod registry;

@@ -40,6 +40,7 @@ const HOMES: &[(&str, &[&str])] = &[
     ("pgwire", &["pgwire"]),
     ("bincode", &["protocol"]),
     ("prost", &["formats", "protocol", "rpc", "raft_meta"]),
+    ("protox", &["formats"]),
     ("parquet", &["connect"]),
     ("rdkafka", &["connect"]),
     ("reqwest", &["connect"]),

@@ -7,10 +7,12 @@ use arrow::array::{
     IntervalMonthDayNanoArray, StringBuilder, Time64MicrosecondArray,
 };
 use arrow::datatypes::{DataType, IntervalMonthDayNano};
-use eddyline_formats::columns::{of_micros, sql_name, timestamps};
-use eddyline_formats::parse;
+use eddyline_formats::convert::{MICROS_PER_DAY, of_micros, timestamps};
 use eddyline_protocol::ColumnDef;
 use eddyline_types::sql_types::NUMERIC;
+use eddyline_types::time_parse::parse_timestamp;
+use eddyline_types::time_zone::Zone;
+use eddyline_types::value_parse::parse_decimal128;
 use eddyline_types::{Error, Result, SqlState};
 use std::sync::Arc;
 use std::time::Duration;
@@ -96,7 +98,7 @@ impl Field {
             DataType::Int16 | DataType::Int32 | DataType::Int64 | DataType::Float32 | DataType::Float64 | DataType::Decimal128(..)
         );
         if !numeric {
-            let type_name = sql_name(&column.data_type).unwrap_or("its type");
+            let type_name = column.type_name();
             return Err(invalid(&name("kind"), "sequence", &format!("'random': a {type_name} has no sequence")));
         }
         let start = options.parse::<i64>(&name("start"), "a whole number")?.unwrap_or(0);
@@ -136,8 +138,7 @@ impl Field {
             DataType::Decimal128(precision, scale) => {
                 let mut bound = |part: &str, default: &str| {
                     let text = options.text(&name(part)).unwrap_or(default);
-                    parse::decimal(text.as_bytes(), *precision, *scale)
-                        .map_err(|_| invalid(&name(part), text, "a number that fits the column"))
+                    parse_decimal128(text, *precision, *scale).map_err(|_| invalid(&name(part), text, "a number that fits the column"))
                 };
                 let highest = "9".repeat(usize::from((i32::from(*precision) - i32::from(*scale)).clamp(1, 38) as u8));
                 let default = if highest.len() < 5 { highest.as_str() } else { "32767" };
@@ -158,8 +159,8 @@ impl Field {
                 }
                 Kind::Text { length: length as usize }
             }
-            DataType::Time64(_) => Kind::Random { min: 0, max: i128::from(parse::MICROS_PER_DAY - 1) },
-            DataType::Interval(_) => Kind::Random { min: 0, max: i128::from(parse::MICROS_PER_DAY - 1) },
+            DataType::Time64(_) => Kind::Random { min: 0, max: i128::from(MICROS_PER_DAY - 1) },
+            DataType::Interval(_) => Kind::Random { min: 0, max: i128::from(MICROS_PER_DAY - 1) },
             // Dates and timestamps; other types were refused before.
             _ => Self::past(options, name)?,
         })
@@ -174,7 +175,8 @@ impl Field {
             other => return Err(invalid(&name("max_past_mode"), other, "'absolute' or 'relative'")),
         };
         if let Some(text) = options.text(&name("basetime")) {
-            let at = parse::timestamp(text.as_bytes(), true).map_err(|_| invalid(&name("basetime"), text, "an ISO 8601 timestamp"))?;
+            let at = parse_timestamp(&eddyline_types::sql_types::timestamptz(), text, Some(Zone::UTC))
+                .map_err(|_| invalid(&name("basetime"), text, "an ISO 8601 timestamp"))?;
             base = Base::Fixed(at);
         }
         Ok(Kind::Past { max_past_us, base })
@@ -278,12 +280,12 @@ impl Field {
     fn times(&self, rows: Rows, micros: impl Fn(u64) -> i64) -> Result<ArrayRef> {
         match &self.data_type {
             DataType::Date32 => {
-                let days = rows.numbers().map(|n| micros(n).div_euclid(parse::MICROS_PER_DAY) as i32);
+                let days = rows.numbers().map(|n| micros(n).div_euclid(MICROS_PER_DAY) as i32);
                 Ok(Arc::new(Date32Array::from_iter_values(days)))
             }
             DataType::Timestamp(unit, zone) => {
-                let values = rows.numbers().map(|n| of_micros(micros(n), *unit)).collect::<Result<Vec<i64>, _>>();
-                let values = values.map_err(|_| Error::user(SqlState::DATETIME_OVERFLOW, "a generated timestamp is out of range"))?;
+                let values = rows.numbers().map(|n| of_micros(micros(n), *unit)).collect::<Option<Vec<i64>>>();
+                let values = values.ok_or_else(|| Error::user(SqlState::DATETIME_OVERFLOW, "a generated timestamp is out of range"))?;
                 Ok(timestamps(values.into(), None, *unit, zone.clone()))
             }
             other => Err(Error::internal(format!("datagen makes no times of type {other}"))),

@@ -12,7 +12,6 @@ use arrow::array::{RecordBatch, RecordBatchOptions};
 use arrow::datatypes::SchemaRef;
 use async_trait::async_trait;
 use eddyline_env::clock;
-use eddyline_formats::columns::check_types;
 use eddyline_protocol::ConnectorSpec;
 use eddyline_protocol::catalog::schema_of;
 use eddyline_types::{Error, Result, SqlState};
@@ -140,6 +139,14 @@ impl SourceReader for DatagenReader {
     }
 }
 
+/// Refuses columns that no generator can fill.
+pub(crate) fn check_types(columns: &[eddyline_protocol::ColumnDef]) -> Result<()> {
+    let is_refused = |c: &&eddyline_protocol::ColumnDef| c.data_type.is_nested() || c.declared.as_ref().is_some_and(|of| of.has_enum());
+    let Some(column) = columns.iter().find(is_refused) else { return Ok(()) };
+    let message = format!("column \"{}\" has type {}, which cannot be generated", column.name, column.type_name());
+    Err(Error::user(eddyline_types::SqlState::INVALID_PARAMETER_VALUE, message))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -183,11 +190,11 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn a_restart_goes_on_with_the_next_row_and_gives_the_same_rows() {
         let spec = spec(&all_types(), &[("datagen.rows.per.second", "1000000"), ("fields.i8.kind", "sequence"), ("fields.i8.start", "5")]);
-        let mut reader = crate::open(&spec, 0, 1, Offsets::new()).await.unwrap();
+        let mut reader = crate::open(&spec, crate::ReaderStart::new(0, 1, Offsets::new())).unwrap();
         let first = reader.next(10).await.unwrap().unwrap();
         assert_eq!(first.rows.num_rows(), 10);
         let second = reader.next(10).await.unwrap().unwrap();
-        let mut again = crate::open(&spec, 0, 1, first.offsets.clone()).await.unwrap();
+        let mut again = crate::open(&spec, crate::ReaderStart::new(0, 1, first.offsets.clone())).unwrap();
         let replayed = again.next(10).await.unwrap().unwrap();
         assert_eq!(replayed.rows, second.rows);
         assert_eq!(replayed.offsets, second.offsets);
@@ -210,7 +217,7 @@ mod tests {
         let spec = spec(&[("id", DataType::Int64)], &options);
         let mut seen = vec![];
         for index in 0..2 {
-            let mut reader = crate::open(&spec, index, 2, Offsets::new()).await.unwrap();
+            let mut reader = crate::open(&spec, crate::ReaderStart::new(index, 2, Offsets::new())).unwrap();
             while let Some(batch) = reader.next(64).await.unwrap() {
                 seen.extend_from_slice(batch.rows.column(0).as_primitive::<Int64Type>().values());
             }

@@ -1,71 +1,82 @@
-//! Records of CSV files once more, for REPLAY ERRORS: each as its file's header names its fields.
+//! Records of text files once more, for REPLAY ERRORS. A CSV record is read as its file's header names its fields.
 
-use super::fetch::{Fetched, fetch};
-use super::spec::{Encoding, FileSpec};
-use crate::Undecoded;
+use super::fetch::SourceStore;
+use super::open::{Opener, TextStart};
+use super::spec::{FileEncoding, FileSpec};
+use super::text::{Lines, append_json};
+use crate::{Defaults, Undecoded};
 use arrow::array::RecordBatch;
 use eddyline_formats::Columns;
-use eddyline_formats::csv::{CsvDecoder, CsvFormat, Split};
-use eddyline_objects::Objects;
+use eddyline_formats::csv::{CsvDecoder, Split};
+use eddyline_formats::json::JsonReader;
+use eddyline_formats::json::split::Layout;
 use eddyline_protocol::ConnectorSpec;
 use eddyline_types::{Error, Result, SqlState};
-use std::collections::HashMap;
-
-/// Bytes of a file in which its header is looked for.
-const HEAD: u64 = 1 << 20;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// Records that are rows of these columns now, and why the others are none.
-pub(crate) async fn decode(spec: &ConnectorSpec, records: &[Undecoded]) -> Result<(RecordBatch, Vec<Error>)> {
-    let file = FileSpec::parse(spec)?;
-    let Encoding::Csv(format) = &file.encoding else { return Err(Error::internal("other files are read as messages")) };
-    let objects = Objects::open_to_read(&file.place.store_url)?;
-    let (mut columns, mut refused) = (Columns::new(&spec.columns)?, Vec::new());
-    let mut decoders: HashMap<String, CsvDecoder> = HashMap::new();
+pub(crate) async fn replay(spec: &ConnectorSpec, defaults: &Defaults, records: &[Undecoded]) -> Result<(RecordBatch, Vec<Error>)> {
+    let file = Arc::new(FileSpec::parse(spec)?);
+    if matches!(file.encoding, FileEncoding::Avro | FileEncoding::Parquet) {
+        return Err(Error::unsupported(format!("records of ENCODE {} files cannot be replayed", spec.encode.to_uppercase()))
+            .with_hint("Their positions are in eddy_catalog.errors."));
+    }
+    let store = SourceStore::open(&file.place.store_url)?;
+    let mut by_file: BTreeMap<String, Vec<&Undecoded>> = BTreeMap::new();
     for record in records {
         let position: serde_json::Value = record.position.as_deref().and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
-        let name = position["file"].as_str().unwrap_or_default();
-        if !decoders.contains_key(name) {
-            let object = name.strip_prefix(&file.place.shown_prefix).unwrap_or(name);
-            match decoder(&objects, object, format, spec).await {
-                Ok(decoder) => drop(decoders.insert(name.to_owned(), decoder)),
-                Err(error) => {
-                    refused.push(error.context(format_args!("file \"{name}\"")));
-                    continue;
-                }
-            }
-        }
-        let Some(decoder) = decoders.get_mut(name) else { continue };
-        let decoded = match decoder.split(&record.payload, true) {
-            _ if record.is_cut() => Err(Undecoded::cut()),
-            Split::Malformed { why, .. } => Err(Error::user(SqlState::BAD_COPY_FORMAT, format!("malformed record: {why}"))),
-            Split::Record { .. } | Split::Incomplete => decoder.decode(&record.payload, columns.columns_mut()).map_err(|(e, _)| e),
-        };
-        match decoded {
-            Ok(()) => columns.end_row(),
-            Err(error) => {
-                columns.abandon_row();
-                refused.push(error);
-            }
-        }
+        by_file.entry(position["file"].as_str().unwrap_or_default().to_owned()).or_default().push(record);
     }
-    Ok((columns.finish()?, refused))
+    let (mut batches, mut refused) = (Vec::new(), Vec::new());
+    for (split, records) in by_file {
+        let name = split.strip_prefix(&file.place.shown_prefix).unwrap_or(&split).to_owned();
+        let defaults = super::partition::with_folder_values(&name, &spec.columns, defaults);
+        let mut columns = Columns::new(&spec.columns, &defaults);
+        let opener = Opener {
+            store: store.clone(),
+            spec: file.clone(),
+            columns: Arc::new(spec.columns.clone()),
+            defaults,
+            name,
+            saved: None,
+            quiet: None,
+        };
+        let mut lines = lines(&opener, &columns).await.map_err(|error| error.context(format_args!("file \"{split}\"")));
+        for record in records {
+            let lines = lines.as_mut().map_err(|error| error.clone());
+            refused.extend(lines.and_then(|lines| append(lines, record.whole()?, &mut columns)).err());
+        }
+        batches.push(columns.finish()?);
+    }
+    Ok((arrow::compute::concat_batches(&eddyline_protocol::catalog::schema_of(&spec.columns), &batches)?, refused))
 }
 
-/// A decoder that knows a file's header, if it has one.
-async fn decoder(objects: &Objects, name: &str, format: &CsvFormat, spec: &ConnectorSpec) -> Result<CsvDecoder> {
-    let mut decoder = CsvDecoder::new(format.clone(), &spec.columns);
-    if !decoder.has_header() {
-        return Ok(decoder);
+fn append(lines: &mut Lines, text: &[u8], columns: &mut Columns) -> Result<()> {
+    let appended = match lines {
+        Lines::Json(reader, _) => append_json(reader, text, columns),
+        Lines::Csv(decoder) => match decoder.split(text, true) {
+            Split::Malformed { why, .. } => return Err(Error::user(SqlState::BAD_COPY_FORMAT, format!("malformed record: {why}"))),
+            Split::Record { .. } | Split::Incomplete => columns.append(|row| decoder.fill(text, row)),
+        },
+    };
+    appended.map_err(|(error, _)| error)
+}
+
+/// How a file's records are decoded. Only a header needs the file.
+async fn lines(opener: &Opener, columns: &Columns) -> Result<Lines> {
+    match &opener.spec.encoding {
+        FileEncoding::Json(options) => return Ok(Lines::Json(JsonReader::new(*options), Layout::Values)),
+        FileEncoding::Csv(options) if options.without_header => {
+            return Ok(Lines::Csv(CsvDecoder::new(options.format.clone(), columns.names())));
+        }
+        FileEncoding::Csv(_) | FileEncoding::Avro | FileEncoding::Parquet => {}
     }
     let gone = || Error::user(SqlState::IO_ERROR, "the file is gone, and with it the names of its fields");
-    let size = objects.stat(name).await?.ok_or_else(gone)?.size_bytes;
-    let Fetched::Bytes(head) = fetch(objects, name, 0..size.min(HEAD)).await? else { return Err(gone()) };
-    let mut text = head.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&head);
-    loop {
-        match decoder.split(text, size <= HEAD) {
-            Split::Record { len, .. } if decoder.is_blank() && len < text.len() => text = &text[len..],
-            Split::Record { .. } => return decoder.take_header(text, &spec.columns).map(|_| decoder),
-            _ => return Err(Error::user(SqlState::BAD_COPY_FORMAT, "the file's header cannot be read")),
-        }
+    let (info, head) = opener.find().await?.ok_or_else(gone)?;
+    match opener.text_start(info.size_bytes, &head, true, columns).await? {
+        TextStart::Found(lines, ..) => Ok(lines),
+        TextStart::Bad(record) => Err(Error::user(SqlState::BAD_COPY_FORMAT, record.message)),
+        TextStart::Incomplete => Err(Error::user(SqlState::BAD_COPY_FORMAT, "the file's header cannot be read")),
     }
 }

@@ -34,7 +34,7 @@ pub(super) fn spec(path: &str, encode: &str, options: &[(&str, &str)], encode_op
 
 /// Everything that a bounded source gives.
 pub(super) async fn read_all(spec: &ConnectorSpec, offsets: Offsets) -> (Vec<SourceBatch>, Offsets) {
-    let mut reader = crate::open(spec, 0, 1, offsets.clone()).await.unwrap();
+    let mut reader = crate::open(spec, crate::ReaderStart::new(0, 1, offsets.clone())).unwrap();
     let (mut batches, mut after) = (vec![], offsets);
     while let Some(batch) = reader.next(3).await.unwrap() {
         after.extend(batch.offsets.clone());
@@ -163,7 +163,7 @@ async fn a_growing_file_counts_terminated_lines_only() {
     let path = folder.path().join("log.ndjson");
     std::fs::copy(data("unterminated.ndjson"), &path).unwrap();
     let spec = spec(path.to_str().unwrap(), "json", &[("mode", "append")], &[]);
-    let mut reader = crate::open(&spec, 0, 1, Offsets::new()).await.unwrap();
+    let mut reader = crate::open(&spec, crate::ReaderStart::new(0, 1, Offsets::new())).unwrap();
     let batches = drain(&mut *reader, 1, 0).await;
     assert_eq!(rows(&batches), [ALPHA]);
     assert!(errors(&batches).is_empty());
@@ -174,7 +174,7 @@ async fn a_growing_file_counts_terminated_lines_only() {
     assert_eq!(rows(&batches), ["2|still being written|NULL|NULL"]);
     let after = batches.last().unwrap().offsets.clone();
     // A restart goes on in the middle; the rest of the line arrives.
-    let mut reader = crate::open(&spec, 0, 1, after).await.unwrap();
+    let mut reader = crate::open(&spec, crate::ReaderStart::new(0, 1, after)).unwrap();
     assert!(rows(&drain(&mut *reader, 0, 0).await).is_empty());
     file.write_all(b"\"name\":\"c\"}\nnonsense\n").unwrap();
     let batches = drain(&mut *reader, 1, 1).await;
@@ -195,7 +195,7 @@ async fn new_files_are_picked_up_and_rewritten_ones_are_recorded() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("*.csv");
     let spec = spec(path.to_str().unwrap(), "csv", &[], &[]);
-    let mut reader = crate::open(&spec, 0, 1, Offsets::new()).await.unwrap();
+    let mut reader = crate::open(&spec, crate::ReaderStart::new(0, 1, Offsets::new())).unwrap();
     assert!(drain(&mut *reader, 0, 0).await.is_empty());
     let mut offsets = Offsets::new();
     for (n, name) in ["clean.csv", "reordered-header.csv", "missing-column.csv"].into_iter().enumerate() {
@@ -206,7 +206,7 @@ async fn new_files_are_picked_up_and_rewritten_ones_are_recorded() {
     }
     std::fs::write(folder.path().join(".hidden.csv"), "id\n1\n").unwrap();
     std::fs::write(folder.path().join("0.csv"), "id,name,amount,at\n9,new,1,\n").unwrap();
-    let mut reader = crate::open(&spec, 0, 1, offsets).await.unwrap();
+    let mut reader = crate::open(&spec, crate::ReaderStart::new(0, 1, offsets)).unwrap();
     let batches = drain(&mut *reader, 0, 1).await;
     assert!(rows(&batches).is_empty());
     let errors = errors(&batches);
@@ -237,7 +237,7 @@ async fn headers_nulls_and_limits() {
     assert_eq!(read(&long, &[], &[]).await.0.len(), 2);
     let (rows, errors) = read(&long, &[("max_record_bytes", "1000")], &[]).await;
     assert_eq!(rows, ["2|b|2.00|NULL"]);
-    assert_eq!(errors, ["the record is longer than 1000 bytes"]);
+    assert_eq!(errors, ["the record is longer than 1000 bytes. Raise option \"max_record_bytes\"."]);
     // An open quote swallows at most the limit; the lines behind it are read.
     let open = format!("id,name,amount,at\n1,\"open,1,\n{}", "3,c,3,\n".repeat(500));
     let (rows, errors) = read(&open, &[("max_record_bytes", "1000")], &[]).await;
@@ -262,8 +262,8 @@ async fn wrong_options_are_named() {
         assert!(error.message().contains(part), "{error}");
         assert_eq!(error.sqlstate(), eddyline_types::SqlState::INVALID_PARAMETER_VALUE, "{error}");
     }
-    let error = crate::validate(&spec("/x", "avro", &[], &[])).unwrap_err();
-    assert!(error.message().contains("AVRO"));
+    let error = crate::validate(&spec("/x", "protobuf", &[], &[])).unwrap_err();
+    assert!(error.message().contains("PROTOBUF"));
     let error = crate::validate(&spec("/x", "parquet", &[("mode", "append")], &[])).unwrap_err();
     assert!(error.message().contains("append"));
 }

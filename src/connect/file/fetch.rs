@@ -11,11 +11,30 @@ use std::time::Duration;
 const FIRST_PAUSE: Duration = Duration::from_millis(200);
 const LONGEST_PAUSE: Duration = Duration::from_secs(10);
 
-/// Repeats a request while the store is away, for as long as it takes: the caller's progress is its sign of life.
-pub(crate) async fn patiently<T, F: Future<Output = Result<T>>>(what: &str, mut request: impl FnMut() -> F) -> Result<T> {
+/// A store that a source reads, and why it cannot at the moment.
+#[derive(Clone)]
+pub(crate) struct SourceStore {
+    pub(crate) objects: Objects,
+    pub(crate) outage: std::sync::Arc<parking_lot::Mutex<Option<String>>>,
+}
+
+impl SourceStore {
+    pub(crate) fn open(url: &str) -> Result<Self> {
+        Ok(SourceStore { objects: Objects::open_to_read(url)?, outage: Default::default() })
+    }
+}
+
+/// Repeats a request while the store is away, for as long as it takes.
+pub(crate) async fn patiently<T, F: Future<Output = Result<T>>>(
+    store: &SourceStore,
+    what: &str,
+    mut request: impl FnMut() -> F,
+) -> Result<T> {
     let mut pause = FIRST_PAUSE;
     loop {
-        match request().await {
+        let answer = request().await;
+        *store.outage.lock() = answer.as_ref().err().map(|error| format!("{what}: {error}"));
+        match answer {
             Err(e) if e.kind() == ErrorKind::Unavailable => {
                 tracing::warn!(error = crate::redact::for_log(&e), "{what}: the object store is away, trying again");
                 clock::sleep(pause).await;
@@ -33,11 +52,12 @@ pub(crate) enum Fetched {
 }
 
 /// Reads a range of an object that was this long when it was listed.
-pub(crate) async fn fetch(objects: &Objects, name: &str, range: Range<u64>) -> Result<Fetched> {
+pub(crate) async fn fetch(store: &SourceStore, name: &str, range: Range<u64>) -> Result<Fetched> {
     if range.is_empty() {
         return Ok(Fetched::Bytes(Bytes::new()));
     }
-    patiently("reading a file", || async {
+    let objects = &store.objects;
+    patiently(store, "reading a file", || async {
         match objects.get_range(name, range.clone()).await {
             Ok(bytes) => Ok(Fetched::Bytes(bytes)),
             Err(e) => match objects.stat(name).await? {

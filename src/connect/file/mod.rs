@@ -1,30 +1,38 @@
-//! The `file` connector: CSV, NDJSON and Parquet files below a path or URL with wildcards.
+//! The `file` connector: CSV, JSON, Avro and Parquet files below a path or URL, as a source and as a sink.
 //!
 //! Reading order: [`spec`] (options), [`place`] (path and pattern), [`reader`] (which file next), [`open`] (a file met again),
-//! [`text`] with the decoders of `eddyline_formats`, [`parquet`], [`offset`] (what is saved), [`fetch`] (requests to the store), [`again`] (REPLAY ERRORS).
+//! [`content`] (decompression), [`text`], [`avro`] and [`parquet`] with the decoders of `eddyline_formats`, [`offset`] (what is saved),
+//! [`fetch`] (requests to the store), [`again`] (REPLAY ERRORS); for sinks [`sink`], [`partition`] and [`output`].
 
-pub(crate) mod again;
+mod again;
+mod avro;
+mod content;
 mod fetch;
 mod offset;
 mod open;
+mod output;
 mod parquet;
+mod parquet_footer;
+mod partition;
 mod place;
 mod reader;
+mod sink;
+mod sink_spec;
 mod spec;
 mod text;
+mod thrift;
 
 #[cfg(test)]
 mod cases_test;
 #[cfg(test)]
 mod resume_test;
+#[cfg(test)]
+mod sink_test;
 
+pub(crate) use again::replay;
+pub(crate) use output::FileOutput;
 pub(crate) use place::Place;
 pub(crate) use reader::FileReader;
-pub(crate) use spec::FileSpec;
-
-use eddyline_types::{Error, SqlState};
-
-/// The note that a file lacks a column; its rows have NULL there.
-fn missing_column(name: &str) -> Error {
-    Error::user(SqlState::UNDEFINED_COLUMN, format!("the file has no column \"{name}\"; it is NULL in all rows of the file"))
-}
+pub(crate) use sink::FileWriter;
+pub(crate) use sink_spec::{FileSinkSpec, place};
+pub(crate) use spec::{FileEncoding, FileSpec};

@@ -11,9 +11,9 @@ pub(crate) const HEAD_BYTES: u64 = 4096;
 /// Stored as JSON in the source's offset table.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FileOffset {
-    /// Byte of the next record (CSV, NDJSON) or number of rows read (Parquet).
+    /// Byte of the next record in the decompressed UTF-8 text (CSV, JSON), byte of the next block (Avro), or number of rows read (Parquet).
     pub(crate) at: u64,
-    /// 1-based line of the next record; 0 for Parquet.
+    /// 1-based line of the next record; for Avro its number in its block; 0 for Parquet.
     #[serde(default)]
     pub(crate) line: u64,
     /// Size when it was opened last.
@@ -27,10 +27,13 @@ pub(crate) struct FileOffset {
     /// xxh3-64 of them, in hex.
     #[serde(default)]
     pub(crate) head: String,
+    /// The same of the last bytes, up to [`HEAD_BYTES`]; empty if unknown.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) tail: String,
     /// Nothing is left to read (in append mode: for now).
     #[serde(default)]
     pub(crate) done: bool,
-    /// It was rewritten, vanished or could not be read: recorded once, and left alone from then on.
+    /// It was rewritten, vanished or could not be read: recorded once. It is tried again only if it changes and nothing of it was read.
     #[serde(default)]
     pub(crate) abandoned: bool,
 }
@@ -76,6 +79,6 @@ impl FileOffset {
     }
 }
 
-fn hash(bytes: &[u8]) -> String {
+pub(crate) fn hash(bytes: &[u8]) -> String {
     format!("{:016x}", xxh3_64(bytes))
 }

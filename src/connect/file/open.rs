@@ -1,25 +1,31 @@
-//! Opens a file: checks that it is the one that was read before, finds the header, goes to the saved position.
+//! Opens a file: checks that it is the one that was read before, finds how it is written, goes to the saved position.
 
-use super::fetch::{Fetched, fetch, patiently};
-use super::offset::{FileOffset, HEAD_BYTES};
-use super::parquet::{ObjectReader, ParquetFile};
-use super::spec::{Encoding, FileSpec, Mode};
-use super::text::{Lines, Opening, TextFile};
-use crate::{SourceBatch, decode_error};
-use eddyline_formats::columns::Columns;
-use eddyline_formats::csv::{CsvDecoder, Split};
-use eddyline_objects::{ObjectInfo, Objects};
+use super::avro::AvroFile;
+use super::content::Content;
+use super::fetch::{Fetched, SourceStore, fetch, patiently};
+use super::offset::{FileOffset, HEAD_BYTES, hash};
+use super::parquet::ParquetFile;
+use super::spec::{FileEncoding, FileSpec, Mode, with_limit_hint};
+use super::text::{Lines, Opening, Tail, TextFile};
+use crate::{Defaults, SourceBatch, decode_error};
+use bytes::Bytes;
+use eddyline_formats::Columns;
+use eddyline_formats::csv::CsvStart;
+use eddyline_formats::json::JsonReader;
+use eddyline_formats::json::split::Layout;
+use eddyline_formats::transcode::{BYTE_ORDER_MARK, Transcoder, check_is_text, too_large};
+use eddyline_objects::ObjectInfo;
 use eddyline_protocol::{ColumnDef, ErrorRecord};
 use eddyline_types::{Error, Result, SqlState};
 use std::sync::Arc;
 
-const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 /// Bytes read first: identity, header and, for small files, everything.
 const FIRST_BYTES: u64 = 64 << 10;
 
 /// A file being read.
 pub(crate) enum OpenFile {
     Text(Box<TextFile>),
+    Avro(Box<AvroFile>),
     Parquet(Box<ParquetFile>),
 }
 
@@ -27,6 +33,7 @@ impl OpenFile {
     pub(crate) async fn next(&mut self, max_rows: usize) -> Result<Option<SourceBatch>> {
         match self {
             OpenFile::Text(file) => file.next(max_rows).await,
+            OpenFile::Avro(file) => file.next(max_rows).await,
             OpenFile::Parquet(file) => file.next(max_rows).await,
         }
     }
@@ -42,157 +49,205 @@ pub(crate) enum Opened {
 }
 
 /// Everything that opening a file needs; owned, since it runs as a task.
+#[derive(Clone)]
 pub(crate) struct Opener {
-    pub(crate) objects: Objects,
+    pub(crate) store: SourceStore,
     pub(crate) spec: Arc<FileSpec>,
     pub(crate) columns: Arc<Vec<ColumnDef>>,
+    /// With the values that the file's folders name.
+    pub(crate) defaults: Defaults,
     pub(crate) name: String,
     /// Where an earlier reader was.
     pub(crate) saved: Option<FileOffset>,
+    /// The file as it has been for so long that nobody is writing it.
+    pub(crate) quiet: Option<ObjectInfo>,
 }
 
-/// The first bytes of a file and where its records begin.
-struct Start {
-    head: Vec<u8>,
-    /// Byte and line of the first record behind the header.
-    at: u64,
-    line: u64,
+/// The start of a text, and its length.
+pub(super) struct TextHead {
+    bytes: Vec<u8>,
+    size: u64,
+}
+
+/// Where the records of a text begin.
+pub(super) enum TextStart {
+    /// With their byte and line, and the text that is known.
+    Found(Lines, u64, u64, TextHead),
+    Bad(Box<ErrorRecord>),
+    Incomplete,
 }
 
 impl Opener {
+    /// The file's name in offsets and error records.
+    pub(super) fn split(&self) -> String {
+        self.spec.place.shown(&self.name)
+    }
+
+    /// The record of an error about the whole file.
+    pub(super) fn record(&self, error: &Error) -> ErrorRecord {
+        decode_error("source", error, None, &self.split(), None, None)
+    }
+
+    /// The notes that the file lacks columns, unless they have a default.
+    pub(super) fn missing_columns(&self, is_filled: impl Fn(usize) -> bool, line: Option<u64>) -> Vec<ErrorRecord> {
+        let missing = self.columns.iter().enumerate().filter(|(at, column)| !is_filled(*at) && !self.defaults.contains_key(&column.name));
+        let note = |(_, ColumnDef { name, .. }): (usize, &ColumnDef)| {
+            let error =
+                Error::user(SqlState::UNDEFINED_COLUMN, format!("the file has no column \"{name}\"; it is NULL in all rows of the file"));
+            decode_error("decode", &error, Some(name.clone()), &self.split(), line, None)
+        };
+        missing.map(note).collect()
+    }
+
+    /// A range of the file; `None` if it went away.
+    pub(super) async fn read(&self, range: std::ops::Range<u64>) -> Result<Option<Bytes>> {
+        Ok(if let Fetched::Bytes(bytes) = fetch(&self.store, &self.name, range).await? { Some(bytes) } else { None })
+    }
+
+    /// The file and its first bytes; `None` if it is not there.
+    pub(super) async fn find(&self) -> Result<Option<(ObjectInfo, Bytes)>> {
+        let Some(info) = patiently(&self.store, "opening a file", || self.store.objects.stat(&self.name)).await? else { return Ok(None) };
+        let bytes = if self.spec.encoding == FileEncoding::Parquet { HEAD_BYTES } else { FIRST_BYTES };
+        Ok(self.read(0..bytes.min(info.size_bytes)).await?.map(|head| (info, head)))
+    }
+
     /// Opens the file.
     pub(crate) async fn open(self) -> Result<Opened> {
-        let split = self.spec.place.shown(&self.name);
-        let Some(info) = patiently("opening a file", || self.objects.stat(&self.name)).await? else { return Ok(Opened::Nothing) };
-        let Some(head) = self.read_head(&info, FIRST_BYTES).await? else { return Ok(Opened::Nothing) };
-        let state = match &self.saved {
-            None => FileOffset::start(&info, &head),
-            Some(saved) if self.was_rewritten(saved, &info, &head) => {
+        let Some((info, head)) = self.find().await?.filter(|(info, _)| info.size_bytes > 0 || self.saved.is_some()) else {
+            return Ok(Opened::Nothing);
+        };
+        let mut state = FileOffset::start(&info, &head);
+        if let Some(saved) = self.saved.as_ref().filter(|saved| saved.at > 0) {
+            if !self.continues(saved, &info, &head).await? {
                 let error = Error::user(SqlState::DATA_EXCEPTION, "the file was rewritten after it was read; its new content is not read")
                     .with_detail(format!("size {} then, {} now; {} bytes or rows were read", saved.size, info.size_bytes, saved.at))
                     .with_hint("Write new data to a file with a new name.");
-                let record = decode_error("source", &error, None, &split, None, None);
-                return Ok(Opened::Abandoned(saved.clone().seen(&info).abandon(), record));
+                return Ok(Opened::Abandoned(saved.clone().seen(&info).abandon(), self.record(&error)));
             }
-            Some(saved) => saved.clone().seen(&info),
-        };
-        if self.spec.encoding == Encoding::Parquet {
-            return self.open_parquet(split, info, state).await;
+            (state.at, state.line) = (saved.at, saved.line);
         }
-        self.open_text(split, info, state, head).await
-    }
-
-    fn was_rewritten(&self, saved: &FileOffset, info: &ObjectInfo, head: &[u8]) -> bool {
-        let same_kind = match self.spec.mode {
-            Mode::Immutable => saved.is_same(info),
-            Mode::Append => info.size_bytes >= saved.at,
+        if self.spec.mode == Mode::Immutable && self.spec.encoding != FileEncoding::Parquet {
+            state.tail = self.tail(info.size_bytes, &head).await?.map(|tail| hash(&tail)).unwrap_or_default();
+        }
+        let opened = match self.spec.encoding {
+            FileEncoding::Csv(_) | FileEncoding::Json(_) => return self.open_text(&info, state, head).await,
+            FileEncoding::Parquet => ParquetFile::open(&self, state.clone()).await.map(|file| Some(OpenFile::Parquet(Box::new(file)))),
+            FileEncoding::Avro => {
+                AvroFile::open(&self, state.clone(), head).await?.map(|file| file.map(|file| OpenFile::Avro(Box::new(file))))
+            }
         };
-        !(same_kind && saved.has_head(head))
-    }
-
-    /// The first bytes, at least those that identify it; `None` if the file went away.
-    async fn read_head(&self, info: &ObjectInfo, bytes: u64) -> Result<Option<Vec<u8>>> {
-        let bytes = if self.spec.encoding == Encoding::Parquet { HEAD_BYTES } else { bytes };
-        Ok(match fetch(&self.objects, &self.name, 0..bytes.min(info.size_bytes)).await? {
-            Fetched::Bytes(bytes) => Some(bytes.to_vec()),
-            Fetched::Gone(_) => None,
+        Ok(match opened {
+            Ok(file) => file.map_or(Opened::Nothing, Opened::File),
+            Err(error) => Opened::Abandoned(state.abandon(), self.record(&with_limit_hint(error))),
         })
     }
 
-    async fn open_parquet(self, split: String, info: ObjectInfo, state: FileOffset) -> Result<Opened> {
-        let reader = ObjectReader { objects: self.objects, name: self.name, size: info.size_bytes };
-        match ParquetFile::open(reader, split.clone(), self.columns.to_vec(), state.clone()).await {
-            Ok(file) => Ok(Opened::File(OpenFile::Parquet(Box::new(file)))),
-            Err(error) => Ok(Opened::Abandoned(state.abandon(), decode_error("source", &error, None, &split, None, None))),
+    /// The last bytes of the file when it had this size.
+    async fn tail(&self, size: u64, head: &Bytes) -> Result<Option<Bytes>> {
+        let start = size.saturating_sub(HEAD_BYTES);
+        if size <= head.len() as u64 { Ok(Some(head.slice(start as usize..size as usize))) } else { self.read(start..size).await }
+    }
+
+    /// Whether what was read is still the start of the file, and ended with a whole record.
+    async fn continues(&self, saved: &FileOffset, info: &ObjectInfo, head: &Bytes) -> Result<bool> {
+        if !saved.has_head(head) || self.spec.mode == Mode::Append || saved.is_same(info) {
+            return Ok(saved.has_head(head) && info.size_bytes >= saved.at.min(saved.size));
+        }
+        let Some(tail) = self.tail(saved.size, head).await?.filter(|_| info.size_bytes > saved.size) else { return Ok(false) };
+        let is_cut = matches!(self.spec.encoding, FileEncoding::Csv(_)) && saved.done && !tail.ends_with(b"\n") && !tail.ends_with(b"\r");
+        Ok(saved.tail == hash(&tail) && !is_cut)
+    }
+
+    /// The text from a position on. The inner error says that the file is no text.
+    fn content(&self, size: u64, head: &Bytes, from: u64) -> Result<Content> {
+        let transcoder = Transcoder::new(head, self.spec.charset)?;
+        let (first, skip) = if transcoder.is_some() { (0, from) } else { (from, 0) };
+        let input = head.slice((first as usize).min(head.len())..);
+        let (store, name, is_growing) = (self.store.clone(), self.name.clone(), self.spec.mode == Mode::Append);
+        Ok(Content { store, name, unfetched: first + input.len() as u64..size, transcoder, input, skip, is_growing })
+    }
+
+    /// At least so many bytes of the text. A compressed file is read to its end, so that damage or a bomb shows before any of its rows.
+    async fn text_head(&self, size: u64, head: &Bytes, wanted: usize) -> Result<Result<TextHead>> {
+        let mut content = match self.content(size, head, 0) {
+            Ok(content) => content,
+            Err(error) => return Ok(Err(error)),
+        };
+        let (is_plain, limit) = (content.transcoder.is_none(), self.spec.decompression_limit(size));
+        let mut text = TextHead { bytes: Vec::new(), size: 0 };
+        while !is_plain || text.bytes.len() < wanted {
+            let piece = match content.next().await? {
+                Ok(piece) if piece.is_empty() => break,
+                Ok(piece) if is_plain || text.size + piece.len() as u64 <= limit => piece,
+                other => return Ok(Err(other.err().unwrap_or_else(|| with_limit_hint(too_large(limit))))),
+            };
+            text.size += piece.len() as u64;
+            text.bytes.extend_from_slice(&piece[..piece.len().min(wanted.saturating_sub(text.bytes.len()))]);
+            tokio::task::yield_now().await;
+        }
+        text.size = if is_plain { size } else { text.size };
+        Ok(check_is_text(&text.bytes).map(|()| text))
+    }
+
+    /// Finds the header or the layout; reads more of the file while the header is longer than what is known.
+    pub(super) async fn text_start(&self, size: u64, head: &Bytes, is_final: bool, columns: &Columns) -> Result<TextStart> {
+        let mut wanted = FIRST_BYTES as usize;
+        loop {
+            let known = match self.text_head(size, head, wanted).await? {
+                Ok(known) => known,
+                Err(error) => return Ok(TextStart::Bad(Box::new(self.record(&error)))),
+            };
+            let text = known.bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&known.bytes);
+            let (mark, is_whole) = (known.bytes.len() - text.len(), known.bytes.len() as u64 >= known.size);
+            let options = match &self.spec.encoding {
+                FileEncoding::Csv(options) => options,
+                FileEncoding::Json(options) => {
+                    return Ok(TextStart::Found(Lines::Json(JsonReader::new(*options), Layout::of(text)), mark as u64, 1, known));
+                }
+                FileEncoding::Avro | FileEncoding::Parquet => return Err(Error::internal("a binary file is read as text")),
+            };
+            let bad = |error: &Error, at: usize, lines: u64| {
+                Ok(TextStart::Bad(Box::new(decode_error("decode", error, None, &self.split(), Some(lines + 1), Some(&text[at..])))))
+            };
+            match options.open(text, is_whole && is_final, columns.names()) {
+                CsvStart::Found { decoder, bytes, lines } => {
+                    return Ok(TextStart::Found(Lines::Csv(decoder), (mark + bytes) as u64, lines + 1, known));
+                }
+                CsvStart::Bad(error, at, lines) => return bad(&error, at, lines),
+                CsvStart::Incomplete if text.len() > self.spec.max_record_bytes => {
+                    return bad(&Error::user(SqlState::LIMIT_EXCEEDED, "the header is longer than \"max_record_bytes\""), 0, 0);
+                }
+                CsvStart::Incomplete if is_whole => return Ok(TextStart::Incomplete),
+                CsvStart::Incomplete => wanted *= 4,
+            }
         }
     }
 
-    async fn open_text(self, split: String, info: ObjectInfo, mut state: FileOffset, head: Vec<u8>) -> Result<Opened> {
-        let bom = if head.starts_with(BYTE_ORDER_MARK) { BYTE_ORDER_MARK.len() } else { 0 };
-        let mut errors = vec![];
-        let (lines, start) = match &self.spec.encoding {
-            Encoding::Csv(format) => {
-                let mut decoder = CsvDecoder::new(format.clone(), &self.columns);
-                let start = Start { head, at: bom as u64, line: 1 };
-                let start = match decoder.has_header() && info.size_bytes > start.at {
-                    false => start,
-                    true => match self.header(&mut decoder, start, &info, &split).await? {
-                        Header::Found(start, missing) => {
-                            errors = missing;
-                            start
-                        }
-                        Header::Bad(record) => return Ok(Opened::Abandoned(state.abandon(), *record)),
-                        Header::Incomplete => return Ok(Opened::Nothing),
-                    },
-                };
-                (Lines::Csv(decoder), start)
+    async fn open_text(self, info: &ObjectInfo, mut state: FileOffset, head: Bytes) -> Result<Opened> {
+        let tail = match self.spec.mode {
+            Mode::Append => Tail::Growing,
+            Mode::Immutable if self.quiet.as_ref() == Some(info) || eddyline_formats::transcode::is_compressed(&head) => Tail::Final,
+            Mode::Immutable => Tail::Doubtful,
+        };
+        let columns = Columns::new(&self.columns, &self.defaults);
+        let (lines, at, line, known) = match self.text_start(info.size_bytes, &head, tail == Tail::Final, &columns).await? {
+            TextStart::Found(lines, at, line, known) => (lines, at, line, known),
+            TextStart::Bad(record) => return Ok(Opened::Abandoned(state.abandon(), *record)),
+            TextStart::Incomplete => return Ok(Opened::Nothing),
+        };
+        let mut errors = Vec::new();
+        if state.at < at {
+            (state.at, state.line) = (at, line);
+            if let Lines::Csv(decoder) = &lines
+                && !decoder.header().is_empty()
+            {
+                errors = self.missing_columns(|column| decoder.mapping().iter().any(|(filled, _)| *filled == column), Some(line - 1));
             }
-            _ => (Lines::Json, Start { head, at: bom as u64, line: 1 }),
-        };
-        if state.at < start.at {
-            (state.at, state.line) = (start.at, start.line);
-        } else if state.at > 0 {
-            // Said when the file was begun.
-            errors.clear();
         }
-        let known = start.head.get(state.at as usize..).unwrap_or_default().to_vec();
-        let opening = Opening {
-            objects: self.objects,
-            name: self.name,
-            split,
-            lines,
-            columns: Columns::new(&self.columns)?,
-            errors,
-            append: self.spec.mode == Mode::Append,
-            max_record_bytes: self.spec.max_record_bytes,
-            state,
-            known,
-        };
+        let (size, known) = (known.size, known.bytes.get(state.at as usize..).unwrap_or_default().to_vec());
+        let content = self.content(info.size_bytes, &head, state.at + known.len() as u64)?;
+        let (split, max_record_bytes) = (self.split(), self.spec.max_record_bytes);
+        let opening = Opening { content, size, split, lines, columns, errors, tail, max_record_bytes, state, known };
         Ok(Opened::File(OpenFile::Text(Box::new(TextFile::new(opening)))))
     }
-
-    /// Finds the header behind `start`; reads more of the file while it is longer than what is known.
-    async fn header(&self, decoder: &mut CsvDecoder, start: Start, info: &ObjectInfo, split: &str) -> Result<Header> {
-        let Start { mut head, mut at, mut line } = start;
-        loop {
-            let whole = head.len() as u64 >= info.size_bytes;
-            let text = &head[at as usize..];
-            let bad = |error: &Error| Ok(Header::Bad(Box::new(decode_error("decode", error, None, split, Some(line), Some(text)))));
-            match decoder.split(text, whole && self.spec.mode == Mode::Immutable) {
-                Split::Record { len, lines } if decoder.is_blank() && (len as u64) < info.size_bytes - at => {
-                    at += len as u64;
-                    line += lines;
-                }
-                Split::Record { len, lines } => {
-                    return match decoder.take_header(text, &self.columns) {
-                        Err(error) => bad(&error),
-                        Ok(missing) => {
-                            let note = |name: String| {
-                                let error = super::missing_column(&name);
-                                decode_error("decode", &error, Some(name), split, Some(line), None)
-                            };
-                            let errors = missing.into_iter().map(note).collect();
-                            Ok(Header::Found(Start { at: at + len as u64, line: line + lines, head }, errors))
-                        }
-                    };
-                }
-                Split::Malformed { why, .. } => return bad(&Error::user(SqlState::BAD_COPY_FORMAT, format!("malformed header: {why}"))),
-                Split::Incomplete if head.len() > self.spec.max_record_bytes => {
-                    return bad(&Error::user(SqlState::LIMIT_EXCEEDED, "the header is longer than \"max_record_bytes\""));
-                }
-                Split::Incomplete if whole => return Ok(Header::Incomplete),
-                Split::Incomplete => {
-                    let Some(more) = self.read_head(info, head.len() as u64 * 4).await? else { return Ok(Header::Incomplete) };
-                    head = more;
-                }
-            }
-        }
-    }
-}
-
-enum Header {
-    /// The records begin here; notes about columns that the file lacks.
-    Found(Start, Vec<ErrorRecord>),
-    Bad(Box<ErrorRecord>),
-    Incomplete,
 }

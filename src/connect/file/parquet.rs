@@ -1,20 +1,22 @@
-//! Reads one Parquet file: row groups are fetched and decoded one after another, columns are matched by name and cast.
+//! Reads one Parquet file: row groups are fetched and decoded one after another, and columns are matched by name.
 //!
 //! The offset is the number of rows read. A value that does not fit its column makes an error record of its row.
 
-use super::fetch::{Fetched, fetch};
+use super::fetch::{Fetched, SourceStore, fetch};
 use super::offset::FileOffset;
-use crate::{Offsets, SourceBatch, decode_error};
-use arrow::array::{Array, ArrayRef, BooleanArray, RecordBatch, RecordBatchOptions, new_null_array};
-use arrow::compute::{CastOptions, can_cast_types, cast_with_options};
+use super::open::Opener;
+use super::parquet_footer::reader_metadata;
+use crate::{Offsets, SourceBatch, decode_error, error_at};
+use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
-use arrow::util::display::array_value_to_string;
 use bytes::Bytes;
 use eddyline_env::spawn;
-use eddyline_formats::columns::{shown, sql_name};
-use eddyline_objects::Objects;
+use eddyline_formats::convert::Binding;
+use eddyline_formats::convert::from_arrow::{BatchConverter, Origin};
+use eddyline_formats::transcode::too_large;
+use eddyline_protocol::ErrorRecord;
 use eddyline_protocol::catalog::schema_of;
-use eddyline_protocol::{ColumnDef, ErrorRecord};
+use eddyline_protocol::report::MAX_RECORDS_PER_EPOCH;
 use eddyline_types::{Error, Result, SqlState};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
@@ -24,6 +26,7 @@ use parquet::arrow::async_reader::{AsyncFileReader, ParquetRecordBatchStream, Pa
 use parquet::errors::ParquetError;
 use parquet::file::metadata::{ParquetMetaData, ParquetMetaDataReader};
 use std::ops::Range;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 /// Rows decoded at a time; batches are slices of them.
@@ -31,17 +34,17 @@ const DECODE_ROWS: usize = 8192;
 
 /// Ranges of one object for the Parquet reader. Requests run on the shared runtime.
 #[derive(Clone)]
-pub(crate) struct ObjectReader {
-    pub(crate) objects: Objects,
-    pub(crate) name: String,
-    pub(crate) size: u64,
+struct ObjectReader {
+    store: SourceStore,
+    name: String,
+    size: u64,
 }
 
 impl AsyncFileReader for ObjectReader {
     fn get_bytes(&mut self, range: Range<u64>) -> BoxFuture<'_, parquet::errors::Result<Bytes>> {
-        let (objects, name) = (self.objects.clone(), self.name.clone());
+        let (store, name) = (self.store.clone(), self.name.clone());
         async move {
-            let request = spawn::task("read a file", async move { fetch(&objects, &name, range).await });
+            let request = spawn::task("read a file", async move { fetch(&store, &name, range).await });
             match request.await.map_err(|e| ParquetError::General(e.to_string()))? {
                 Ok(Fetched::Bytes(bytes)) => Ok(bytes),
                 Ok(Fetched::Gone(why)) => Err(ParquetError::General(why.to_owned())),
@@ -54,9 +57,24 @@ impl AsyncFileReader for ObjectReader {
     fn get_metadata<'a>(&'a mut self, _: Option<&'a ArrowReaderOptions>) -> BoxFuture<'a, parquet::errors::Result<Arc<ParquetMetaData>>> {
         async move {
             let size = self.size;
-            Ok(Arc::new(ParquetMetaDataReader::new().load_and_finish(self, size).await?))
+            match ParquetMetaDataReader::new().load_and_finish(&mut *self, size).await {
+                Ok(footer) => Ok(Arc::new(footer)),
+                Err(error @ ParquetError::External(_)) => Err(error),
+                Err(error) => self.mended_footer().await.map(Arc::new).ok_or(error),
+            }
         }
         .boxed()
+    }
+}
+
+impl ObjectReader {
+    /// See [`super::thrift`].
+    async fn mended_footer(&mut self) -> Option<ParquetMetaData> {
+        let end = self.size.checked_sub(8)?;
+        let tail = self.get_bytes(end..self.size).await.ok()?;
+        let length = u32::from_le_bytes(tail.strip_suffix(b"PAR1")?.try_into().ok()?);
+        let footer = self.get_bytes(end.checked_sub(length.into())?..end).await.ok()?;
+        ParquetMetaDataReader::decode_metadata(&super::thrift::without_optional_fields(&footer)?).ok()
     }
 }
 
@@ -64,10 +82,10 @@ impl AsyncFileReader for ObjectReader {
 pub(crate) struct ParquetFile {
     split: String,
     stream: ParquetRecordBatchStream<ObjectReader>,
-    defs: Vec<ColumnDef>,
+    /// Of the fields that are read, with their extension types.
+    fields: SchemaRef,
     schema: SchemaRef,
-    /// For each column of the relation: its position among the columns read, if the file has it.
-    mapping: Vec<Option<usize>>,
+    converter: BatchConverter,
     /// Decoded rows that are not given yet.
     rest: Option<RecordBatch>,
     errors: Vec<ErrorRecord>,
@@ -75,42 +93,46 @@ pub(crate) struct ParquetFile {
     total_rows: u64,
 }
 
+fn unreadable(why: impl std::fmt::Display) -> Error {
+    Error::user(SqlState::DATA_EXCEPTION, format!("the file cannot be read as Parquet: {why}"))
+}
+
 impl ParquetFile {
     /// Opens the file behind `state.at` rows. An error means that the file is no Parquet file of these columns.
-    pub(crate) async fn open(reader: ObjectReader, split: String, defs: Vec<ColumnDef>, state: FileOffset) -> Result<Self> {
-        let unreadable = |e: ParquetError| Error::user(SqlState::DATA_EXCEPTION, format!("the file cannot be read as Parquet: {e}"));
-        let builder = ParquetRecordBatchStreamBuilder::new(reader).await.map_err(unreadable)?;
-        let fields = builder.schema().fields().clone();
-        let names: Vec<&str> = fields.iter().map(|f| f.name().as_str()).collect();
-        let found: Vec<Option<usize>> = defs.iter().map(|c| eddyline_formats::match_name(&names, &c.name)).collect();
-        if found.iter().all(Option::is_none) {
-            return Err(Error::user(SqlState::DATA_EXCEPTION, "the file has none of the columns"));
+    pub(super) async fn open(opener: &Opener, state: FileOffset) -> Result<Self> {
+        let mut reader = ObjectReader { store: opener.store.clone(), name: opener.name.clone(), size: state.size };
+        let footer = AssertUnwindSafe(async { reader_metadata(&*reader.get_metadata(None).await?) }).catch_unwind().await;
+        let (metadata, fields) = footer.map_err(|_| unreadable("its footer is damaged"))?.map_err(unreadable)?;
+        let names: Vec<&str> = fields.fields().iter().map(|field| field.name().as_str()).collect();
+        let binding = Binding::new(&names, &[], &opener.columns.iter().map(|column| Some(column.name.clone())).collect::<Vec<_>>());
+        if binding.matched() == 0 {
+            let error = Error::user(SqlState::DATA_EXCEPTION, "the file has none of the columns");
+            return Err(error.with_detail(format!("It has {}.", names[..names.len().min(20)].join(", "))));
         }
-        for (def, at) in defs.iter().zip(&found) {
-            let Some(field) = at.map(|at| &fields[at]) else { continue };
-            if !can_cast_types(field.data_type(), &def.data_type) {
-                let wanted = sql_name(&def.data_type).unwrap_or("its type");
-                let message =
-                    format!("column \"{}\" has type {} in the file, which cannot be read as {wanted}", def.name, field.data_type());
-                return Err(Error::user(SqlState::DATATYPE_MISMATCH, message));
-            }
+        let read: Vec<usize> = (0..names.len()).filter(|field| !binding.0[*field].is_empty()).collect();
+        let mask = ProjectionMask::roots(metadata.parquet_schema(), read.iter().copied());
+        let groups = metadata.metadata().row_groups();
+        let chunks = groups.iter().flat_map(|group| group.columns().iter().enumerate()).filter(|(leaf, _)| mask.leaf_included(*leaf));
+        let limit = opener.spec.decompression_limit(state.size);
+        if chunks.fold(0u64, |sum, (_, chunk)| sum.saturating_add(chunk.uncompressed_size().max(0) as u64)) > limit {
+            return Err(too_large(limit));
         }
-        let mut read: Vec<usize> = found.iter().flatten().copied().collect();
-        read.sort_unstable();
-        read.dedup();
-        let mapping = found.iter().map(|at| at.and_then(|at| read.binary_search(&at).ok())).collect();
-        let mut errors = vec![];
-        if state.at == 0 {
-            for (def, _) in defs.iter().zip(&found).filter(|(_, at)| at.is_none()) {
-                errors.push(decode_error("decode", &super::missing_column(&def.name), Some(def.name.clone()), &split, None, None));
-            }
-        }
-        let total_rows = builder.metadata().file_metadata().num_rows().max(0) as u64;
-        let mask = ProjectionMask::roots(builder.parquet_schema(), read);
-        let stream =
-            builder.with_projection(mask).with_offset(state.at as usize).with_batch_size(DECODE_ROWS).build().map_err(unreadable)?;
-        let state = FileOffset { line: 0, done: false, ..state };
-        Ok(ParquetFile { split, stream, schema: schema_of(&defs), defs, mapping, rest: None, errors, state, total_rows })
+        let has_path =
+            |column: usize| binding.source_of(column).is_some_and(|(field, path)| has_path(fields.field(field).data_type(), path));
+        let errors = if state.at == 0 { opener.missing_columns(has_path, None) } else { Vec::new() };
+        let total_rows = metadata.metadata().file_metadata().num_rows().max(0) as u64;
+        let builder = ParquetRecordBatchStreamBuilder::new_with_metadata(reader, metadata).with_projection(mask);
+        Ok(ParquetFile {
+            split: opener.split(),
+            stream: builder.with_offset(state.at as usize).with_batch_size(DECODE_ROWS).build().map_err(unreadable)?,
+            fields: Arc::new(fields.project(&read)?),
+            schema: schema_of(&opener.columns),
+            converter: BatchConverter::new(&opener.columns, &opener.defaults),
+            rest: None,
+            errors,
+            state: FileOffset { line: 0, done: false, ..state },
+            total_rows,
+        })
     }
 
     /// The next rows, or `None` at the end. Cancel-safe: what was decoded is kept in `self` before anything is given.
@@ -118,99 +140,53 @@ impl ParquetFile {
         if self.state.done {
             return Ok(None);
         }
-        if self.rest.is_none() {
-            match self.stream.next().await {
-                Some(Ok(batch)) => self.rest = Some(batch),
-                Some(Err(e)) => {
-                    let error = Error::user(SqlState::DATA_EXCEPTION, format!("the file cannot be read as Parquet: {e}"));
-                    self.errors.push(decode_error("source", &error, None, &self.split, None, None));
-                    self.state = std::mem::take(&mut self.state).abandon();
-                }
-                None => self.state.done = true,
-            }
-        }
-        let rows = match self.rest.take() {
-            None => RecordBatch::new_empty(self.schema.clone()),
-            Some(batch) => {
-                let n = batch.num_rows().min(max_rows.max(1));
-                if n < batch.num_rows() {
-                    self.rest = Some(batch.slice(n, batch.num_rows() - n));
-                }
-                let rows = self.convert(&batch.slice(0, n))?;
-                self.state.at += n as u64;
-                self.state.done = self.state.at >= self.total_rows;
-                rows
+        let rows = match self.read(max_rows.max(1)).await {
+            Ok(rows) => rows,
+            Err(error) => {
+                self.errors.push(decode_error("source", &error, None, &self.split, None, None));
+                self.state = std::mem::take(&mut self.state).abandon();
+                RecordBatch::new_empty(self.schema.clone())
             }
         };
         let offsets = Offsets::from([(self.split.clone(), self.state.to_text())]);
         Ok(Some(SourceBatch::new(rows, std::mem::take(&mut self.errors), offsets)))
     }
 
-    /// Casts to the relation's columns; rows with a value that does not fit become errors.
-    fn convert(&mut self, batch: &RecordBatch) -> Result<RecordBatch> {
-        let mut bad = BadRows { rows: vec![false; batch.num_rows()], errors: vec![], split: &self.split, before: self.state.at };
-        let mut arrays: Vec<ArrayRef> = Vec::with_capacity(self.defs.len());
-        for (def, at) in self.defs.iter().zip(&self.mapping) {
-            let array = match at {
-                None => new_null_array(&def.data_type, batch.num_rows()),
-                Some(at) => cast(batch.column(*at), def, &mut bad)?,
+    async fn read(&mut self, max_rows: usize) -> Result<RecordBatch> {
+        if self.rest.is_none() {
+            // The library panics on some damaged pages.
+            let next = AssertUnwindSafe(self.stream.next()).catch_unwind().await.map_err(|_| unreadable("a page is damaged"))?;
+            self.rest = next.transpose().map_err(unreadable)?;
+        }
+        let Some(batch) = self.rest.take() else {
+            self.state.done = true;
+            return if self.state.at < self.total_rows {
+                Err(unreadable("it has fewer rows than it says"))
+            } else {
+                Ok(RecordBatch::new_empty(self.schema.clone()))
             };
-            if !def.nullable && array.null_count() > 0 {
-                for row in (0..array.len()).filter(|&r| array.is_null(r)) {
-                    let message = format!("null value in column \"{}\" violates not-null constraint", def.name);
-                    bad.reject(row, &Error::user(SqlState::NOT_NULL_VIOLATION, message), &def.name);
-                }
-            }
-            arrays.push(array);
+        };
+        let mut count = batch.num_rows().min(max_rows);
+        let (mut rows, mut rejected) = self.converter.convert(&self.fields, &batch.slice(0, count), |_| Origin::Foreign)?;
+        if let Some((first_left, _)) = rejected.get(MAX_RECORDS_PER_EPOCH) {
+            (count, rows) = (*first_left, rows.slice(0, first_left - MAX_RECORDS_PER_EPOCH));
+            rejected.truncate(MAX_RECORDS_PER_EPOCH);
         }
-        let keep: BooleanArray = bad.rows.iter().map(|b| Some(!b)).collect();
-        let rows = keep.true_count();
-        if rows < batch.num_rows() {
-            // The final schema may forbid NULL where a bad row has one: filter first, without it.
-            for array in &mut arrays {
-                *array = arrow::compute::filter(array, &keep)?;
-            }
+        for (row, (error, column)) in rejected {
+            let position = serde_json::json!({ "file": self.split, "row": self.state.at + row as u64 + 1 });
+            self.errors.push(error_at(&position, "decode", &error, column, None));
         }
-        self.errors.append(&mut bad.errors);
-        let options = RecordBatchOptions::new().with_row_count(Some(rows));
-        Ok(RecordBatch::try_new_with_options(self.schema.clone(), arrays, &options)?)
+        self.rest = (count < batch.num_rows()).then(|| batch.slice(count, batch.num_rows() - count));
+        self.state.at += count as u64;
+        self.state.done = self.state.at >= self.total_rows;
+        Ok(rows)
     }
 }
 
-/// A column of the file in the relation's type.
-fn cast(from: &ArrayRef, def: &ColumnDef, bad: &mut BadRows) -> Result<ArrayRef> {
-    if from.data_type() == &def.data_type {
-        return Ok(from.clone());
-    }
-    let options = CastOptions { safe: true, ..CastOptions::default() };
-    let to = cast_with_options(from, &def.data_type, &options)?;
-    if to.null_count() > from.null_count() {
-        for row in (0..to.len()).filter(|&r| to.is_null(r) && from.is_valid(r)) {
-            let value = array_value_to_string(from, row).unwrap_or_default();
-            let type_name = sql_name(&def.data_type).unwrap_or("its type");
-            let message = format!("column \"{}\": value \"{}\" cannot be read as {type_name}", def.name, shown(value.as_bytes()));
-            bad.reject(row, &Error::user(SqlState::INVALID_TEXT, message), &def.name);
-        }
-    }
-    Ok(to)
-}
-
-/// Rows of a batch that cannot be given, each with its first error.
-struct BadRows<'a> {
-    rows: Vec<bool>,
-    errors: Vec<ErrorRecord>,
-    split: &'a str,
-    /// Rows of the file before the batch.
-    before: u64,
-}
-
-impl BadRows<'_> {
-    /// Records a row's first error; the position is the 1-based row of the file.
-    fn reject(&mut self, row: usize, error: &Error, column: &str) {
-        if !std::mem::replace(&mut self.rows[row], true) {
-            let mut record = decode_error("decode", error, Some(column.to_owned()), self.split, None, None);
-            record.source_position = Some(serde_json::json!({"file": self.split, "row": self.before + row as u64 + 1}).to_string());
-            self.errors.push(record);
-        }
-    }
+/// Whether values of a type can have something at a path of field names.
+fn has_path(of: &arrow::datatypes::DataType, path: &str) -> bool {
+    let arrow::datatypes::DataType::Struct(fields) = of else { return path.is_empty() || of.is_nested() };
+    let names: Vec<&str> = fields.iter().map(|field| field.name().as_str()).collect();
+    let binding = Binding::new(&names, &[], &[Some(path.to_owned())]);
+    path.is_empty() || binding.source_of(0).is_some_and(|(field, rest)| has_path(fields[field].data_type(), rest))
 }

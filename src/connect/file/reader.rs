@@ -1,34 +1,42 @@
 //! Which file next: lists the folder, picks up new and grown files in the order of their names, reads one at a time.
 
-use super::fetch::patiently;
+use super::fetch::{SourceStore, patiently};
 use super::offset::FileOffset;
 use super::open::{OpenFile, Opened, Opener};
 use super::place::Place;
 use super::spec::{FileSpec, Mode};
 use crate::pending::Pending;
-use crate::{Offsets, SourceBatch, SourceReader, is_split_of};
+use crate::{Defaults, Offsets, ReaderStart, SourceBatch, SourceReader, is_split_of};
 use arrow::array::RecordBatch;
 use async_trait::async_trait;
 use eddyline_env::clock::{self, Instant};
 use eddyline_objects::{ObjectInfo, Objects};
-use eddyline_protocol::ColumnDef;
 use eddyline_protocol::catalog::schema_of;
+use eddyline_protocol::{ColumnDef, ConnectorSpec};
 use eddyline_types::Result;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+/// An unterminated last line counts after so many times `settle`: a writer that pauses there would leave a cut value.
+const TAIL_SETTLES: u32 = 10;
+/// How often a reader that waits looks whether its store is away.
+const OUTAGE_CHECK: Duration = Duration::from_secs(1);
+
 /// Reads the files that belong to one shard.
 pub(crate) struct FileReader {
-    objects: Objects,
+    store: SourceStore,
+    defaults: Defaults,
+    /// Whether the last batch told of an outage.
+    is_out: bool,
     spec: Arc<FileSpec>,
     columns: Arc<Vec<ColumnDef>>,
     index: u32,
     count: u32,
     /// Files read or begun, by split name.
     states: BTreeMap<String, FileOffset>,
-    /// Size and age of files when they were looked at last, to tell growth (append) and files still being written.
-    seen: BTreeMap<String, ObjectInfo>,
+    /// Size and age of files when they were looked at last, and since when they are so: that tells files still being written.
+    seen: BTreeMap<String, (ObjectInfo, Instant)>,
     queue: VecDeque<ObjectInfo>,
     opening: Pending<Result<Opened>>,
     current: Option<OpenFile>,
@@ -36,20 +44,25 @@ pub(crate) struct FileReader {
     next_listing: Option<Instant>,
     /// Files that were listed and are too young to be read.
     unsettled: bool,
+    /// The file of the last batch has more to give.
+    is_unfinished: bool,
 }
 
 impl FileReader {
     /// A reader that goes on at the saved offsets.
-    pub(crate) fn new(spec: FileSpec, columns: Vec<ColumnDef>, index: u32, count: u32, offsets: Offsets) -> Result<Self> {
-        let objects = Objects::open_to_read(&spec.place.store_url)?;
+    pub(crate) fn new(source: &ConnectorSpec, ReaderStart { index, count, offsets, defaults }: ReaderStart) -> Result<Self> {
+        let spec = FileSpec::parse(source)?;
+        let store = SourceStore::open(&spec.place.store_url)?;
         let mut states = BTreeMap::new();
         for (split, text) in offsets.iter().filter(|(split, _)| is_split_of(split, index, count)) {
             states.insert(split.clone(), FileOffset::parse(split, text)?);
         }
         Ok(FileReader {
-            objects,
+            store,
+            defaults,
+            is_out: false,
             spec: Arc::new(spec),
-            columns: Arc::new(columns),
+            columns: Arc::new(source.columns.clone()),
             index,
             count,
             states,
@@ -60,6 +73,7 @@ impl FileReader {
             listing: Pending::idle(),
             next_listing: None,
             unsettled: false,
+            is_unfinished: false,
         })
     }
 
@@ -71,15 +85,19 @@ impl FileReader {
             if !is_split_of(&split, self.index, self.count) {
                 continue;
             }
-            let before = self.seen.insert(info.name.clone(), info.clone());
-            let unchanged = before.as_ref() == Some(&info);
+            let unchanged = self.seen.get(&info.name).is_some_and(|(before, _)| *before == info);
+            if !unchanged {
+                self.seen.insert(info.name.clone(), (info.clone(), clock::now()));
+            }
             let wanted = match (self.states.get(&split), self.spec.mode) {
-                (Some(state), _) if state.abandoned => false,
-                (Some(state), Mode::Immutable) => !(state.is_same(&info) && state.done),
-                (Some(state), Mode::Append) => !unchanged && !(state.is_same(&info) && state.at == info.size_bytes),
+                (Some(state), _) if state.abandoned && (state.at > 0 || state.is_same(&info)) => false,
+                (Some(state), Mode::Append) => !unchanged && !(state.is_same(&info) && state.done),
                 (None, Mode::Append) => !unchanged,
-                (None, Mode::Immutable) => {
-                    let settled = unchanged || self.is_settled(&info);
+                (Some(state), Mode::Immutable) if state.is_same(&info) => !state.done,
+                // An empty file has not been written yet.
+                (None, Mode::Immutable) if info.size_bytes == 0 => false,
+                (_, Mode::Immutable) => {
+                    let settled = self.is_unchanged_for(&info, self.spec.settle);
                     self.unsettled |= !settled;
                     settled
                 }
@@ -90,10 +108,10 @@ impl FileReader {
         }
     }
 
-    /// Whether nobody can still be writing the file.
-    fn is_settled(&self, info: &ObjectInfo) -> bool {
-        let settle_ms = self.spec.settle.as_millis() as u64;
-        info.modified_ms == 0 || settle_ms == 0 || clock::unix_millis().saturating_sub(info.modified_ms) >= settle_ms
+    /// By its own time, or by ours if the store's clock is ahead.
+    fn is_unchanged_for(&self, info: &ObjectInfo, time: Duration) -> bool {
+        let is_old = info.modified_ms == 0 || u128::from(clock::unix_millis().saturating_sub(info.modified_ms)) >= time.as_millis();
+        is_old || self.seen.get(&info.name).is_some_and(|(_, since)| since.elapsed() >= time)
     }
 
     /// The next batch of the file that is open; its offsets are remembered.
@@ -101,10 +119,12 @@ impl FileReader {
         let Some(file) = &mut self.current else { return Ok(None) };
         let batch = file.next(max_rows).await?;
         match &batch {
-            None => self.current = None,
+            None => (self.current, self.unsettled) = (None, self.unsettled || self.is_unfinished),
             Some(batch) => {
                 for (split, text) in &batch.offsets {
-                    self.states.insert(split.clone(), FileOffset::parse(split, text)?);
+                    let state = FileOffset::parse(split, text)?;
+                    self.is_unfinished = !state.done;
+                    self.states.insert(split.clone(), state);
                 }
             }
         }
@@ -115,8 +135,13 @@ impl FileReader {
     async fn open_next(&mut self) -> Result<Option<SourceBatch>> {
         let Some(info) = self.queue.front() else { return Ok(None) };
         let split = self.spec.place.shown(&info.name);
+        // An object store shows only whole files.
+        let quiet =
+            !self.spec.place.store_url.starts_with("fs:") || self.is_unchanged_for(info, self.spec.settle.saturating_mul(TAIL_SETTLES));
         let opener = || Opener {
-            objects: self.objects.clone(),
+            store: self.store.clone(),
+            defaults: super::partition::with_folder_values(&info.name, &self.columns, &self.defaults),
+            quiet: quiet.then(|| info.clone()),
             spec: self.spec.clone(),
             columns: self.columns.clone(),
             name: info.name.clone(),
@@ -126,7 +151,10 @@ impl FileReader {
         let opened = self.opening.wait().await??;
         self.queue.pop_front();
         match opened {
-            Opened::Nothing => Ok(None),
+            Opened::Nothing => {
+                self.unsettled |= !quiet && self.spec.mode == Mode::Immutable;
+                Ok(None)
+            }
             Opened::File(file) => {
                 self.current = Some(file);
                 Ok(None)
@@ -145,8 +173,8 @@ impl FileReader {
         if let Some(at) = self.next_listing {
             clock::sleep_until(at).await;
         }
-        let (objects, spec) = (self.objects.clone(), self.spec.clone());
-        self.listing.start("list files", || async move { patiently("listing files", || list(&objects, &spec.place)).await });
+        let (store, spec) = (self.store.clone(), self.spec.clone());
+        self.listing.start("list files", || async move { patiently(&store, "listing files", || list(&store.objects, &spec.place)).await });
         let listing = self.listing.wait().await??;
         self.consider(listing);
         let pause = if self.unsettled {
@@ -173,6 +201,23 @@ async fn list(objects: &Objects, place: &Place) -> Result<Vec<ObjectInfo>> {
 #[async_trait]
 impl SourceReader for FileReader {
     async fn next(&mut self, max_rows: usize) -> Result<Option<SourceBatch>> {
+        loop {
+            if let Some(batch) = clock::timeout(OUTAGE_CHECK, self.read(max_rows)).await {
+                self.is_out = false;
+                return batch;
+            }
+            let outage = self.store.outage.lock().clone();
+            if std::mem::replace(&mut self.is_out, outage.is_some()) != self.is_out {
+                let nothing = SourceBatch::new(RecordBatch::new_empty(schema_of(&self.columns)), Vec::new(), Offsets::new());
+                return Ok(Some(SourceBatch { outage, ..nothing }));
+            }
+        }
+    }
+}
+
+impl FileReader {
+    /// Cancel-safe.
+    async fn read(&mut self, max_rows: usize) -> Result<Option<SourceBatch>> {
         loop {
             if let Some(batch) = self.read_current(max_rows).await? {
                 return Ok(Some(batch));

@@ -20,14 +20,14 @@ async fn read_with_stops(spec: &ConnectorSpec, shards: u32, rng: &mut SmallRng) 
     let mut unfinished: Vec<u32> = (0..shards).collect();
     while !unfinished.is_empty() {
         let at = rng.random_range(0..unfinished.len());
-        let mut reader = crate::open(spec, unfinished[at], shards, offsets.clone()).await.unwrap();
+        let mut reader = crate::open(spec, crate::ReaderStart::new(unfinished[at], shards, offsets.clone())).unwrap();
         for _ in 0..rng.random_range(1..8) {
             if rng.random_range(0..4) == 0 {
                 // A call that is dropped before it answers.
                 let _ = eddyline_env::clock::timeout(Duration::ZERO, async { reader.next(7).await.is_ok() && std::future::pending().await })
                     .await as Option<bool>;
                 // What it may have read is lost with it: as after a crash, a new reader goes on at the offsets.
-                reader = crate::open(spec, unfinished[at], shards, offsets.clone()).await.unwrap();
+                reader = crate::open(spec, crate::ReaderStart::new(unfinished[at], shards, offsets.clone())).unwrap();
             }
             match reader.next(rng.random_range(1..50)).await.unwrap() {
                 None => {
@@ -141,7 +141,7 @@ async fn a_large_file_gives_every_line_once() {
     let mut rng = seeded(7);
     let (mut batches, mut offsets, mut done) = (vec![], Offsets::new(), false);
     while !done {
-        let mut reader = crate::open(&spec, 0, 1, offsets.clone()).await.unwrap();
+        let mut reader = crate::open(&spec, crate::ReaderStart::new(0, 1, offsets.clone())).unwrap();
         for _ in 0..rng.random_range(5..30) {
             let Some(batch) = reader.next(4096).await.unwrap() else {
                 done = true;
@@ -163,7 +163,7 @@ async fn a_dropped_call_loses_no_row_of_the_same_reader() {
     }
     let path = folder.path().join("*.csv");
     let spec = spec(path.to_str().unwrap(), "csv", &[("bounded", "true")], &[]);
-    let mut reader = crate::open(&spec, 0, 1, Offsets::new()).await.unwrap();
+    let mut reader = crate::open(&spec, crate::ReaderStart::new(0, 1, Offsets::new())).unwrap();
     let mut batches = vec![];
     loop {
         // Most calls are dropped while a request is in flight.

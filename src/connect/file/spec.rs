@@ -1,18 +1,26 @@
 //! The `file` connector's options, checked.
 
 use super::place::Place;
+use crate::encodings;
 use crate::options::{Options, invalid};
-use eddyline_formats::columns::check_types;
-use eddyline_formats::csv::CsvFormat;
+use eddyline_formats::csv::CsvOptions;
+use eddyline_formats::json::JsonOptions;
+use eddyline_formats::transcode::Charset;
 use eddyline_protocol::ConnectorSpec;
 use eddyline_types::{Error, Result, SqlState};
 use std::time::Duration;
 
+/// What any file may grow to when it is decompressed.
+const LEAST_LIMIT_BYTES: u64 = 256 << 20;
+/// A larger one may grow so many times.
+const LIMIT_RATIO: u64 = 200;
+
 /// How the bytes of a file become rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Encoding {
-    Csv(CsvFormat),
-    Ndjson,
+pub(crate) enum FileEncoding {
+    Csv(CsvOptions),
+    Json(JsonOptions),
+    Avro,
     Parquet,
 }
 
@@ -29,7 +37,9 @@ pub(crate) enum Mode {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct FileSpec {
     pub(crate) place: Place,
-    pub(crate) encoding: Encoding,
+    pub(crate) encoding: FileEncoding,
+    /// Of text files without a byte order mark.
+    pub(crate) charset: Option<&'static Charset>,
     pub(crate) mode: Mode,
     /// Time between two listings.
     pub(crate) poll_interval: Duration,
@@ -39,12 +49,12 @@ pub(crate) struct FileSpec {
     pub(crate) bounded: bool,
     /// A longer record is an error record.
     pub(crate) max_record_bytes: usize,
+    max_decompressed_bytes: Option<u64>,
 }
 
 impl FileSpec {
     /// Reads and checks the options.
     pub(crate) fn parse(spec: &ConnectorSpec) -> Result<Self> {
-        check_types(&spec.columns)?;
         if !matches!(spec.format.as_str(), "" | "plain") {
             return Err(Error::user(
                 SqlState::INVALID_PARAMETER_VALUE,
@@ -52,14 +62,18 @@ impl FileSpec {
             )
             .with_hint("Use FORMAT PLAIN."));
         }
-        let encoding = encoding(spec)?;
+        let mut encode = Options::new(&spec.encode_options);
+        let (_, encoding) = encodings::parse(spec, &mut encode, "read", |encoding| encoding.read_files)?;
+        let is_text = matches!(encoding, FileEncoding::Csv(_) | FileEncoding::Json(_));
+        let charset = if is_text { encodings::charset(&mut encode)? } else { None };
+        encodings::finish(spec, encode)?;
         let mut options = Options::new(&spec.options);
         let place = Place::parse(
             options.required("path", "a path or URL such as '/dir/flights-*.csv' or 's3://bucket/prefix/*.parquet?region=..'")?,
         )?;
         let mode = match options.text("mode").unwrap_or("immutable") {
             "immutable" => Mode::Immutable,
-            "append" if encoding == Encoding::Parquet => {
+            "append" if encoding == FileEncoding::Parquet => {
                 return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, "option \"mode\" cannot be \"append\" for Parquet files")
                     .with_hint("A Parquet file ends with its index and cannot grow: use mode = 'immutable'."));
             }
@@ -73,35 +87,18 @@ impl FileSpec {
         let settle = options.duration("settle", Duration::from_millis(500))?;
         let bounded = options.flag("bounded", false)?;
         let max_record_bytes = options.number("max_record_bytes", 1, 16 << 20)? as usize;
+        let max_decompressed_bytes = options.parse("max_decompressed_bytes", "a number of bytes")?;
         options.finish("connector \"file\"")?;
-        Ok(FileSpec { place, encoding, mode, poll_interval, settle, bounded, max_record_bytes })
+        Ok(FileSpec { place, encoding, charset, mode, poll_interval, settle, bounded, max_record_bytes, max_decompressed_bytes })
+    }
+
+    /// What so many compressed bytes may grow to.
+    pub(crate) fn decompression_limit(&self, bytes: u64) -> u64 {
+        self.max_decompressed_bytes.unwrap_or(bytes.saturating_mul(LIMIT_RATIO).max(LEAST_LIMIT_BYTES)).min(u64::MAX - 1)
     }
 }
 
-fn encoding(spec: &ConnectorSpec) -> Result<Encoding> {
-    let mut options = Options::new(&spec.encode_options);
-    let encoding = match spec.encode.as_str() {
-        "csv" => {
-            let without = options.flag("without_header", false)?;
-            let header = options.flag("header", !without)?;
-            let delimiter = options.character("delimiter", b',')?;
-            let quote = options.character("quote", b'"')?;
-            if delimiter == quote {
-                return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, "options \"delimiter\" and \"quote\" must be different"));
-            }
-            let null = options.text("null").unwrap_or_default().as_bytes().to_vec();
-            Encoding::Csv(CsvFormat { header, delimiter, quote, null })
-        }
-        "json" | "ndjson" => Encoding::Ndjson,
-        "parquet" => Encoding::Parquet,
-        other => {
-            let message = match other {
-                "" => "connector \"file\" needs an ENCODE clause".to_owned(),
-                other => format!("connector \"file\" cannot read ENCODE {}", other.to_uppercase()),
-            };
-            return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, message).with_hint("Use ENCODE CSV, JSON or PARQUET."));
-        }
-    };
-    options.finish(&format!("ENCODE {}", spec.encode.to_uppercase()))?;
-    Ok(encoding)
+/// Names the option in an error about the decompression limit.
+pub(super) fn with_limit_hint(error: Error) -> Error {
+    if error.sqlstate() == SqlState::LIMIT_EXCEEDED { error.with_hint("Raise option \"max_decompressed_bytes\".") } else { error }
 }

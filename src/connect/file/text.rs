@@ -3,47 +3,60 @@
 //! Invariant: which rows and errors a record gives depends only on the bytes from its start, never on how the bytes were
 //! cut into ranges or batches; so a reader that resumes at a saved offset gives what the first one would have given.
 
-use super::fetch::{Fetched, fetch};
+use super::content::Content;
 use super::offset::FileOffset;
 use crate::pending::Pending;
-use crate::{Offsets, SourceBatch, decode_error};
-use eddyline_formats::columns::Columns;
+use crate::{Offsets, SourceBatch, decode_error, error_at};
+use bytes::Bytes;
+use eddyline_formats::convert::of_record;
 use eddyline_formats::csv::{CsvDecoder, Split};
-use eddyline_formats::json;
-use eddyline_objects::Objects;
+use eddyline_formats::json::split::{Layout, separators, value_end};
+use eddyline_formats::json::{self, JsonReader};
+use eddyline_formats::{Columns, Datum, Problem};
 use eddyline_protocol::ErrorRecord;
 use eddyline_protocol::report::MAX_RECORDS_PER_EPOCH;
 use eddyline_types::{Error, Result, SqlState};
 
-/// Bytes of one request.
-const RANGE_BYTES: u64 = 4 << 20;
 /// Bytes of input after which a batch ends though rows are wanted.
 const BATCH_BYTES: usize = 8 << 20;
 
 /// How records are found and decoded.
 pub(crate) enum Lines {
     Csv(CsvDecoder),
-    Json,
+    Json(JsonReader, Layout),
+}
+
+/// What an unterminated last line is.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Tail {
+    /// A record.
+    Final,
+    /// Not yet one, in a file that is tailed.
+    Growing,
+    /// Perhaps the place where its writer pauses. The file is opened again until that is ruled out.
+    Doubtful,
 }
 
 /// A file being read.
 pub(crate) struct TextFile {
-    objects: Objects,
-    name: String,
+    /// With the request, while one is running.
+    content: Option<Content>,
+    /// Of the whole text.
+    size: u64,
     split: String,
     lines: Lines,
     columns: Columns,
     errors: Vec<ErrorRecord>,
-    /// Lines count only when they are terminated.
-    append: bool,
+    tail: Tail,
     max_record_bytes: usize,
     state: FileOffset,
-    /// Bytes fetched and not yet decoded, from `position` on; `buffer[0]` is the file's byte `buffer_at`.
+    is_over: bool,
+    /// Bytes fetched and not yet decoded, from `position` on; `buffer[0]` is the text's byte `buffer_at`.
     buffer: Vec<u8>,
     buffer_at: u64,
     position: usize,
     fetched: u64,
-    pending: Pending<Result<Fetched>>,
+    pending: Pending<(Content, Result<Result<Bytes>>)>,
     /// In the middle of a record that is too long: its first bytes.
     skipping: Option<Vec<u8>>,
 }
@@ -58,41 +71,49 @@ enum Stop {
 }
 
 /// What [`TextFile::new`] needs.
-pub(crate) struct Opening {
-    pub(crate) objects: Objects,
-    pub(crate) name: String,
-    pub(crate) split: String,
-    pub(crate) lines: Lines,
-    pub(crate) columns: Columns,
+pub(super) struct Opening {
+    /// The text behind `known`.
+    pub(super) content: Content,
+    pub(super) size: u64,
+    pub(super) split: String,
+    pub(super) lines: Lines,
+    pub(super) columns: Columns,
     /// Errors about the header, given with the first batch.
-    pub(crate) errors: Vec<ErrorRecord>,
-    pub(crate) append: bool,
-    pub(crate) max_record_bytes: usize,
-    pub(crate) state: FileOffset,
-    /// The file's bytes from `state.at` on that are known already.
-    pub(crate) known: Vec<u8>,
+    pub(super) errors: Vec<ErrorRecord>,
+    pub(super) tail: Tail,
+    pub(super) max_record_bytes: usize,
+    pub(super) state: FileOffset,
+    /// The text from `state.at` on that is known already.
+    pub(super) known: Vec<u8>,
+}
+
+/// Appends the row of one JSON record.
+pub(super) fn append_json(reader: &mut JsonReader, text: &[u8], columns: &mut Columns) -> Result<(), Problem> {
+    match reader.open(text, columns.names()).map_err(of_record)? {
+        Some(record) => columns.append(|row| record.fill(row)),
+        None => Ok(()),
+    }
 }
 
 impl TextFile {
-    pub(crate) fn new(opening: Opening) -> Self {
-        let Opening { objects, name, split, lines, columns, errors, append, max_record_bytes, state, known } = opening;
-        let (buffer_at, fetched) = (state.at, state.at + known.len() as u64);
-        let pending = Pending::idle();
+    pub(super) fn new(opening: Opening) -> Self {
+        let Opening { content, size, split, lines, columns, errors, tail, max_record_bytes, state, known } = opening;
         let mut file = TextFile {
-            objects,
-            name,
+            content: Some(content),
+            size,
             split,
             lines,
             columns,
             errors,
-            append,
+            tail,
             max_record_bytes,
-            state: FileOffset { done: false, ..state },
+            is_over: false,
+            buffer_at: state.at,
+            fetched: state.at + known.len() as u64,
+            state,
             buffer: known,
-            buffer_at,
             position: 0,
-            fetched,
-            pending,
+            pending: Pending::idle(),
             skipping: None,
         };
         file.fetch_ahead();
@@ -101,40 +122,40 @@ impl TextFile {
 
     /// The next rows, or `None` when the file holds no more (for now). Cancel-safe: nothing is decoded before an await.
     pub(crate) async fn next(&mut self, max_rows: usize) -> Result<Option<SourceBatch>> {
-        loop {
-            if self.state.done {
-                return Ok(None);
-            }
+        while !self.is_over {
             let stop = self.decode(max_rows.max(1));
-            let finished = stop == Stop::Starved && self.fetched >= self.state.size;
-            self.state.done = finished;
-            if finished || self.columns.rows() > 0 || !self.errors.is_empty() {
+            self.is_over = stop == Stop::Starved && self.fetched >= self.size;
+            self.state.done = self.is_over && (self.tail != Tail::Doubtful || self.state.at >= self.size);
+            if self.is_over || stop == Stop::Full || self.columns.rows() > 0 || !self.errors.is_empty() {
                 return self.emit().map(Some);
             }
-            self.fetch_ahead();
-            match self.pending.wait().await?? {
-                Fetched::Bytes(bytes) => {
+            let (content, piece) = self.pending.wait().await?;
+            self.content = Some(content);
+            let changed = || Error::user(SqlState::IO_ERROR, "the file changed while it was read");
+            match piece?.and_then(|bytes| if bytes.is_empty() { Err(changed()) } else { Ok(bytes) }) {
+                Ok(bytes) => {
                     self.buffer.drain(..self.position);
                     self.buffer_at += std::mem::take(&mut self.position) as u64;
                     self.buffer.extend_from_slice(&bytes);
                     self.fetched += bytes.len() as u64;
                     self.fetch_ahead();
                 }
-                Fetched::Gone(why) => {
-                    let error = Error::user(SqlState::IO_ERROR, why);
+                Err(error) => {
                     self.errors.push(decode_error("source", &error, None, &self.split, Some(self.state.line), None));
-                    self.state = std::mem::take(&mut self.state).abandon();
+                    (self.state, self.is_over) = (std::mem::take(&mut self.state).abandon(), true);
                     return self.emit().map(Some);
                 }
             }
         }
+        Ok(None)
     }
 
     fn fetch_ahead(&mut self) {
-        if self.fetched < self.state.size {
-            let (objects, name) = (self.objects.clone(), self.name.clone());
-            let range = self.fetched..self.state.size.min(self.fetched + RANGE_BYTES);
-            self.pending.start("read a file", || async move { fetch(&objects, &name, range).await });
+        if let Some(mut content) = self.content.take_if(|_| self.fetched < self.size) {
+            self.pending.start("read a file", || async move {
+                let piece = content.next().await;
+                (content, piece)
+            });
         }
     }
 
@@ -145,7 +166,7 @@ impl TextFile {
 
     /// Decodes records of the buffer until the batch is full or the buffer has no further whole one.
     fn decode(&mut self, max_rows: usize) -> Stop {
-        let last = !self.append && self.fetched >= self.state.size;
+        let last = self.tail == Tail::Final && self.fetched >= self.size;
         let start = self.position;
         loop {
             if self.columns.rows() >= max_rows || self.errors.len() >= MAX_RECORDS_PER_EPOCH || self.position - start >= BATCH_BYTES {
@@ -161,6 +182,14 @@ impl TextFile {
         }
     }
 
+    fn newline(&self) -> u8 {
+        match &self.lines {
+            Lines::Csv(decoder) => decoder.newline(),
+            Lines::Json(_, Layout::Lines(newline)) => *newline,
+            Lines::Json(_, Layout::Values) => b'\n',
+        }
+    }
+
     /// Moves behind a record. Its rows and errors are complete.
     fn consume(&mut self, bytes: usize, lines: u64) {
         self.position += bytes;
@@ -168,9 +197,19 @@ impl TextFile {
         self.state.line += lines;
     }
 
-    fn reject(&mut self, error: &Error, column: Option<String>, bytes: usize) {
-        let payload = &self.buffer[self.position..self.position + bytes];
-        self.errors.push(decode_error("decode", error, column, &self.split, Some(self.state.line), Some(payload)));
+    fn reject(&mut self, (error, column): Problem, bytes: usize) {
+        let mut position = serde_json::json!({ "file": self.split, "line": self.state.line });
+        if let Lines::Json(_, Layout::Values) = self.lines {
+            // One line can hold them all.
+            position["byte"] = self.state.at.into();
+        }
+        let is_charset = error.sqlstate().0 == "22021" && error.hint().is_none() && !error.message().contains("0x00");
+        let error = if is_charset {
+            error.with_hint("If the file is not UTF-8, set the option encoding after ENCODE, such as 'win1252'.")
+        } else {
+            error
+        };
+        self.errors.push(error_at(&position, "decode", &error, column, Some(&self.buffer[self.position..self.position + bytes])));
     }
 
     /// Decodes the record at the position; false: it does not end in the buffer.
@@ -180,48 +219,40 @@ impl TextFile {
         let window = room.min(self.max_record_bytes);
         let (last, at_limit) = (last && window == room, window == self.max_record_bytes);
         let text = &self.buffer[self.position..self.position + window];
-        match &mut self.lines {
+        let found = match &mut self.lines {
             Lines::Csv(decoder) => match decoder.split(text, last) {
-                Split::Incomplete if at_limit => self.overlong(window),
-                Split::Incomplete => return false,
-                Split::Malformed { len, lines, why } => {
-                    self.reject(&Error::user(SqlState::BAD_COPY_FORMAT, why), None, len);
-                    self.consume(len, lines);
-                }
-                Split::Record { len, lines } => {
-                    if !(decoder.is_blank() && self.columns.columns_mut().len() > 1) {
-                        match decoder.decode(text, self.columns.columns_mut()) {
-                            Ok(()) => self.columns.end_row(),
-                            Err((error, column)) => {
-                                self.columns.abandon_row();
-                                self.reject(&error, column, len);
-                            }
-                        }
-                    }
-                    self.consume(len, lines);
-                }
+                Split::Incomplete => None,
+                Split::Malformed { len, lines, why } => Some((len, lines, Err(of_record(Error::user(SqlState::BAD_COPY_FORMAT, why))))),
+                Split::Record { len, lines } if decoder.is_skipped(self.columns.names().len()) => Some((len, lines, Ok(()))),
+                Split::Record { len, lines } => Some((len, lines, self.columns.append(|row| decoder.fill(text, row)))),
             },
-            Lines::Json => {
-                let (line, len) = match memchr::memchr(b'\n', text) {
-                    Some(end) => (&text[..end], end + 1),
-                    None if last => (text, text.len()),
-                    None if at_limit => {
-                        self.overlong(window);
-                        return true;
-                    }
-                    None => return false,
-                };
-                if !line.trim_ascii().is_empty() {
-                    match json::decode_line(line, &mut self.columns) {
-                        Ok(()) => self.columns.end_row(),
-                        Err((error, column)) => {
-                            self.columns.abandon_row();
-                            self.reject(&error, column, len);
-                        }
-                    }
-                }
-                self.consume(len, 1);
+            Lines::Json(reader, Layout::Lines(newline)) => {
+                // An object that is complete cannot have been cut.
+                let is_at_end = self.tail == Tail::Doubtful && self.fetched >= self.size && window == room;
+                let is_complete = || is_at_end && json::text(text).is_ok_and(|text| matches!(Datum::parse_json(text), Ok(Datum::Json(_))));
+                let len = memchr::memchr(*newline, text).map(|end| end + 1).or_else(|| (last || is_complete()).then_some(window));
+                len.map(|len| match text[..len].trim_ascii_end() {
+                    [] => (len, 1, Ok(())),
+                    line => (len, 1, append_json(reader, line, &mut self.columns)),
+                })
             }
+            Lines::Json(reader, Layout::Values) => {
+                let lines = |len: usize| memchr::memchr_iter(b'\n', &text[..len]).count() as u64;
+                match separators(text) {
+                    0 => value_end(text)
+                        .or(last.then_some(window))
+                        .map(|len| (len, lines(len), append_json(reader, &text[..len], &mut self.columns))),
+                    len => Some((len, lines(len), Ok(()))),
+                }
+            }
+        };
+        match found {
+            Some((len, lines, decoded)) => {
+                decoded.unwrap_or_else(|problem| self.reject(problem, len));
+                self.consume(len, lines);
+            }
+            None if at_limit => self.overlong(window),
+            None => return false,
         }
         true
     }
@@ -229,9 +260,16 @@ impl TextFile {
     /// A record longer than the limit: its first line is given up (an open quote may have swallowed good lines).
     fn overlong(&mut self, window: usize) {
         let text = &self.buffer[self.position..self.position + window];
-        match memchr::memchr(b'\n', text) {
+        if let Lines::Json(_, Layout::Values) = self.lines {
+            // What follows inside the value could be taken for records.
+            self.reject(of_record(self.too_long().context("the rest of the file is not read")), window);
+            (self.state, self.fetched, self.position) = (std::mem::take(&mut self.state).abandon(), self.size, self.buffer.len());
+            self.tail = Tail::Final;
+            return;
+        }
+        match memchr::memchr(self.newline(), text) {
             Some(end) => {
-                self.reject(&self.too_long(), None, end + 1);
+                self.reject(of_record(self.too_long()), end + 1);
                 self.consume(end + 1, 1);
             }
             None => {
@@ -245,7 +283,7 @@ impl TextFile {
     /// The offset stays at the line's start until then, so a restart meets it again as a whole.
     fn skip(&mut self, last: bool) -> bool {
         let rest = &self.buffer[self.position..];
-        let end = memchr::memchr(b'\n', rest).map(|n| n + 1);
+        let end = memchr::memchr(self.newline(), rest).map(|n| n + 1);
         let whole = end.is_some() || last;
         let bytes = end.unwrap_or(rest.len());
         if whole {

@@ -1,11 +1,14 @@
 //! Kafka topics and those of brokers that speak its protocol.
 //!
 //! A partition is a split; its offset is state of the source, written in the epoch of the rows that it stands for, so no consumer group is needed and each message
-//! is read exactly once. Reading order: this file (options), [`client`] (librdkafka's settings and reasons), [`partitions`] (where each partition is read from), [`reader`], [`sink`].
+//! is read exactly once. Reading order: this file (options), [`client`] (librdkafka's settings and reasons), [`marks`] (what tells one log from another),
+//! [`partitions`] (where each partition is read from), [`rows`] (messages to rows), [`reader`], [`sink`].
 
 mod client;
+mod marks;
 mod partitions;
 mod reader;
+mod rows;
 mod sink;
 
 use reader::KafkaReader;
@@ -14,9 +17,8 @@ pub(crate) use sink::{KafkaSinkSpec, KafkaWriter, reach_sink};
 use crate::messages::MessageFormat;
 use crate::options::{Options, invalid};
 use crate::shared::{Bounded, SharedReader};
-use crate::{Offsets, is_split_of};
+use crate::{Offsets, ReaderStart};
 use eddyline_env::spawn;
-use eddyline_formats::columns::check_nested_types;
 use eddyline_protocol::ConnectorSpec;
 use eddyline_types::{Error, Result};
 use std::collections::BTreeMap;
@@ -24,11 +26,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// A reader that shares its work with others of the same source.
-pub(crate) fn shared(spec: &ConnectorSpec, index: u32, count: u32, offsets: Offsets) -> Result<SharedReader> {
-    let source = spec.clone();
-    let open = move |offsets: &Offsets| Ok(Box::new(KafkaReader::new(&source, index, count, offsets)?) as Box<dyn Bounded>);
-    // Offsets of other shards are not this one's.
-    let own = offsets.into_iter().filter(|(split, _)| is_split_of(split, index, count)).collect();
+pub(crate) fn shared(spec: &ConnectorSpec, start: ReaderStart) -> Result<SharedReader> {
+    let (source, index, count) = (spec.clone(), start.index, start.count);
+    // Offsets of other shards are not this one's, but they show that the source has begun.
+    let has_begun = !start.offsets.is_empty();
+    let own = start.offsets.clone().into_iter().filter(|(split, _)| marks::is_own(split, index, count)).collect();
+    let open = move |offsets: &Offsets| {
+        let start = ReaderStart { offsets: offsets.clone(), ..start.clone() };
+        Ok(Box::new(KafkaReader::new(&source, &start, has_begun || !offsets.is_empty())?) as Box<dyn Bounded>)
+    };
     SharedReader::new(spec, index, count, own, Arc::new(open))
 }
 
@@ -59,8 +65,8 @@ pub(crate) enum Part {
 pub(crate) struct KafkaSpec {
     pub(crate) topic: String,
     pub(crate) start: Start,
-    /// What the last columns hold of a message besides its value, in their order.
-    pub(crate) include: Vec<Part>,
+    /// Columns that hold something of a message besides its value.
+    pub(crate) include: Vec<(usize, Part)>,
     pub(crate) format: MessageFormat,
     /// The consumer group that is told how far the source is.
     pub(crate) group: Option<String>,
@@ -101,7 +107,6 @@ impl Connection {
 impl KafkaSpec {
     /// Reads and checks the options.
     pub(crate) fn parse(spec: &ConnectorSpec) -> Result<Self> {
-        check_nested_types(&spec.columns)?;
         let mut options = Options::new(&spec.options);
         let topic = options.required("topic", "the topic's name")?.to_owned();
         let connection = Connection::parse(&mut options)?;
@@ -120,11 +125,6 @@ impl KafkaSpec {
             let place = spec.columns.iter().position(|c| c.name == *column);
             include.push((place.ok_or_else(|| Error::internal(format!("column \"{column}\" of INCLUDE is not there")))?, part));
         }
-        include.sort_by_key(|(place, _)| *place);
-        if include.iter().rev().zip((0..spec.columns.len()).rev()).any(|((place, _), last)| *place != last) {
-            return Err(Error::internal("columns of INCLUDE come last"));
-        }
-        let include: Vec<Part> = include.into_iter().map(|(_, part)| part).collect();
         options.finish("connector \"kafka\"")?;
         let format = MessageFormat::parse(spec, spec.columns.len() - include.len())?;
         let spec = KafkaSpec { topic, start, include, format, group, connection };
@@ -161,7 +161,10 @@ fn start(options: &mut Options<'_>) -> Result<Start> {
 }
 
 /// Whether the brokers answer and have the topic.
-pub(crate) async fn reach(spec: KafkaSpec) -> Result<()> {
+pub(crate) async fn reach(source: ConnectorSpec) -> Result<()> {
+    let spec = KafkaSpec::parse(&source)?;
+    // A schema file that cannot be used is the statement's error.
+    spec.format.decoder(eddyline_formats::Columns::new(&source.columns, &Default::default()))?;
     let consumer = Arc::new(client::consumer(&spec.connection, None)?);
     let asking = consumer.clone();
     let asked = spawn::blocking(move || partitions::list(&asking, &spec.topic).map(drop));

@@ -1,10 +1,15 @@
 //! Which partitions a topic has, and where each is read from. These calls block.
 
-use super::Start;
-use super::client::Consumer;
+use super::client::{CONSUMER, Consumer, Reasons, refused, settings};
+use super::marks::{Mark, Marks};
+use super::{KafkaSpec, Start};
 use eddyline_types::{Error, Result, SqlState};
+use rdkafka::Message;
+use rdkafka::consumer::BaseConsumer;
 use rdkafka::consumer::Consumer as _;
+use rdkafka::error::KafkaError;
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How long brokers may take to answer.
@@ -17,6 +22,8 @@ pub(crate) struct Place {
     pub(crate) offset: i64,
     /// Why that is not where it should go on.
     pub(crate) gap: Option<String>,
+    /// Those that still hold.
+    pub(super) marks: Marks,
 }
 
 /// The partitions of a topic.
@@ -33,34 +40,158 @@ pub(crate) fn list(consumer: &Consumer, topic: &str) -> Result<Vec<i32>> {
     Ok(partitions)
 }
 
-/// Where partitions are read from: those with an offset go on there.
-pub(crate) fn places(consumer: &Consumer, topic: &str, wanted: &[(i32, Option<i64>)], start: &Start) -> Result<Vec<Place>> {
+/// A partition that was read before.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Saved {
+    pub(super) offset: i64,
+    pub(super) marks: Marks,
+}
+
+/// What the brokers say of a partition that was read before.
+#[derive(Clone, Copy, Debug)]
+struct Evidence {
+    low: i64,
+    high: i64,
+    /// Whether the marked messages are still the same; `None`: unknown.
+    first: Option<bool>,
+    last: Option<bool>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Verdict {
+    Intact,
+    /// Retention has removed messages that were not read.
+    Expired,
+    /// The end of the log was lost, as after an unclean leader election.
+    Truncated,
+    /// It is another log.
+    Replaced,
+}
+
+fn verdict(saved: i64, Evidence { low, high, first, last }: Evidence) -> Verdict {
+    match (saved > high || last == Some(false), first) {
+        (false, _) if saved < low => Verdict::Expired,
+        (false, _) => Verdict::Intact,
+        (true, Some(true)) => Verdict::Truncated,
+        // A new log starts at 0.
+        (true, None) if low > 0 => Verdict::Truncated,
+        (true, _) => Verdict::Replaced,
+    }
+}
+
+/// Where partitions are read from: those with an offset go on there, if their log is still the same.
+pub(super) fn places(consumer: &Consumer, spec: &KafkaSpec, wanted: &[(i32, Option<Saved>)], start: &Start) -> Result<Vec<Place>> {
     let failed = |e| consumer.context().unavailable("Kafka does not tell its offsets", &e);
+    let ends =
+        wanted.iter().map(|(partition, _)| Ok((*partition, consumer.fetch_watermarks(&spec.topic, *partition, TIMEOUT).map_err(failed)?)));
+    let ends: BTreeMap<i32, (i64, i64)> = ends.collect::<Result<_>>()?;
+    let saved = || wanted.iter().filter_map(|(partition, saved)| Some((*partition, (*saved)?)));
+    let last = compare(spec, &ends, saved().filter_map(|(partition, at)| Some((partition, at.offset, at.marks.last?.0))))?;
+    let is_suspect = |(partition, at): &(i32, Saved)| at.offset > ends[partition].1 || last.get(partition) == Some(&false);
+    let first =
+        compare(spec, &ends, saved().filter(is_suspect).filter_map(|(partition, at)| Some((partition, at.offset, at.marks.first?))))?;
+    let from_time = |partition: i32, millis: i64| {
+        let mut asked = TopicPartitionList::new();
+        asked.add_partition_offset(&spec.topic, partition, Offset::Offset(millis)).map_err(failed)?;
+        let found = consumer.offsets_for_times(asked, TIMEOUT).map_err(failed)?.find_partition(&spec.topic, partition).map(|p| p.offset());
+        Ok::<_, Error>(if let Some(Offset::Offset(offset)) = found { offset } else { ends[&partition].1 })
+    };
     let mut places = Vec::new();
-    for (partition, saved) in wanted {
-        let (low, high) = consumer.fetch_watermarks(topic, *partition, TIMEOUT).map_err(failed)?;
-        let place = |offset, gap| Place { partition: *partition, offset, gap };
+    for (partition, saved) in wanted.iter().copied() {
+        let (low, high) = ends[&partition];
+        let place = |offset, gap| Place { partition, offset, gap, marks: Marks::default() };
         places.push(match (saved, start) {
-            (Some(saved), _) if *saved < low => place(low, Some(format!("messages {saved} to {} are no longer kept", low - 1))),
-            (Some(saved), _) if *saved > high => {
-                place(low, Some(format!("the partition ends at {high}, before offset {saved}: it was made anew")))
+            (Some(Saved { offset, marks }), _) => {
+                match verdict(offset, Evidence { low, high, first: first.get(&partition).copied(), last: last.get(&partition).copied() }) {
+                    Verdict::Intact => Place { marks, ..place(offset, None) },
+                    Verdict::Expired => place(low, Some(format!("messages {offset} to {} are no longer kept", low - 1))),
+                    Verdict::Replaced => {
+                        place(low, Some(format!("the topic was recreated after offset {offset} was reached: it is read from the start")))
+                    }
+                    Verdict::Truncated => {
+                        // What is newer than the last message that was read has come since.
+                        let next =
+                            marks.last.map_or(Ok(high), |(_, millis)| from_time(partition, millis.max(0) + 1))?.min(offset).min(high);
+                        let gap =
+                            format!("the partition lost messages before offset {offset} that were already read: it is read from {next}");
+                        Place { marks: Marks { last: None, ..marks }, ..place(next, Some(gap)) }
+                    }
+                }
             }
-            (Some(saved), _) => place(*saved, None),
             (None, Start::Earliest) => place(low, None),
             (None, Start::Latest) => place(high, None),
-            (None, Start::Offsets(given)) => match given.get(partition) {
+            (None, Start::Offsets(given)) => match given.get(&partition) {
                 Some(offset) if (low..=high).contains(offset) => place(*offset, None),
                 Some(offset) => place(low, Some(format!("offset {offset} is not there: the partition has {low} to {high}"))),
                 None => place(low, None),
             },
-            (None, Start::Time(time)) => {
-                let mut asked = TopicPartitionList::new();
-                asked.add_partition_offset(topic, *partition, Offset::Offset(*time)).map_err(failed)?;
-                let found = consumer.offsets_for_times(asked, TIMEOUT).map_err(failed)?;
-                let offset = found.find_partition(topic, *partition).map(|p| p.offset());
-                place(if let Some(Offset::Offset(offset)) = offset { offset } else { high }, None)
-            }
+            (None, Start::Time(time)) => place(from_time(partition, *time)?, None),
         });
     }
     Ok(places)
+}
+
+/// Whether marked messages are still the same, by partition. Those that retention or compaction has removed are left out.
+fn compare(
+    spec: &KafkaSpec,
+    ends: &BTreeMap<i32, (i64, i64)>,
+    marks: impl Iterator<Item = (i32, i64, Mark)>,
+) -> Result<BTreeMap<i32, bool>> {
+    let marks = marks.map(|(partition, position, mark)| (partition, (mark.offset(position), mark)));
+    let mut open: BTreeMap<i32, (i64, Mark)> =
+        marks.filter(|(partition, (at, _))| (ends[partition].0..ends[partition].1).contains(at)).collect();
+    let mut found = BTreeMap::new();
+    if open.is_empty() {
+        return Ok(found);
+    }
+    let mut config = settings(&spec.connection, &CONSUMER)?;
+    config
+        .set("enable.partition.eof", "true")
+        .set("fetch.wait.max.ms", "10")
+        .set("queued.min.messages", "1")
+        .set("fetch.queue.backoff.ms", "10");
+    let probe: BaseConsumer<Reasons> =
+        config.set("max.partition.fetch.bytes", "65536").create_with_context(Reasons::default()).map_err(refused)?;
+    let failed = |e| probe.context().unavailable("Kafka does not give a message that was read before", &e);
+    let mut list = TopicPartitionList::new();
+    for (partition, (offset, _)) in &open {
+        list.add_partition_offset(&spec.topic, *partition, Offset::Offset(*offset)).map_err(failed)?;
+    }
+    probe.assign(&list).map_err(failed)?;
+    while !open.is_empty() {
+        let (partition, seen) = match probe.poll(TIMEOUT).ok_or(KafkaError::NoMessageReceived).map_err(failed)? {
+            Ok(message) => (message.partition(), Some((message.offset(), Mark::of(&message)))),
+            Err(KafkaError::PartitionEOF(partition)) => (partition, None),
+            Err(error) => return Err(failed(error)),
+        };
+        if let Some((offset, mark)) = open.remove(&partition) {
+            found.extend(seen.filter(|(at, _)| *at == offset).map(|(_, seen)| (partition, seen == mark)));
+            let mut done = TopicPartitionList::new();
+            done.add_partition(&spec.topic, partition);
+            probe.pause(&done).map_err(failed)?;
+        }
+    }
+    Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn marks_tell_a_lost_tail_from_another_log() {
+        for (low, high, first, last, wanted) in [
+            (0, 40, None, Some(true), Verdict::Intact),
+            (0, 40, None, None, Verdict::Intact),
+            (30, 40, None, None, Verdict::Expired),
+            (0, 40, Some(false), Some(false), Verdict::Replaced),
+            (0, 10, Some(false), None, Verdict::Replaced),
+            (0, 10, None, None, Verdict::Replaced),
+            (0, 10, Some(true), None, Verdict::Truncated),
+            (0, 40, Some(true), Some(false), Verdict::Truncated),
+            (5, 10, None, None, Verdict::Truncated),
+        ] {
+            assert_eq!(verdict(20, Evidence { low, high, first, last }), wanted, "{low} {high} {first:?} {last:?}");
+        }
+    }
 }

@@ -4,24 +4,24 @@
 //! client reports trouble: then each goes on at its offset, or where the topic begins now, with an error record that says what is missing.
 
 use super::client::{Consumer, consumer};
-use super::partitions::{Place, list, places};
-use super::{KafkaSpec, Part, Start};
+use super::marks::{self, Mark, Marks};
+use super::partitions::{Place, Saved, list, places};
+use super::rows::{MessageRows, Taken, position};
+use super::{KafkaSpec, Start};
 use crate::pending::Pending;
 use crate::shared::Bounded;
-use crate::{Offsets, SourceBatch, SourceReader, error_at, is_split_of};
+use crate::{Offsets, ReaderStart, SourceBatch, SourceReader, error_at, is_note, is_split_of};
 use async_trait::async_trait;
 use eddyline_env::clock::{self, Instant};
 use eddyline_env::spawn;
-use eddyline_formats::Columns;
-use eddyline_formats::decoder::{Decoder, Op, Problem};
+use eddyline_protocol::ConnectorSpec;
 use eddyline_protocol::report::MAX_RECORDS_PER_EPOCH;
-use eddyline_protocol::{ConnectorSpec, ErrorRecord};
 use eddyline_types::{Error, Result, SqlState};
 use futures::{FutureExt, StreamExt};
 use rdkafka::Message;
-use rdkafka::consumer::{CommitMode, Consumer as _};
-use rdkafka::error::{KafkaError, RDKafkaErrorCode};
-use rdkafka::message::{Headers, OwnedMessage};
+use rdkafka::consumer::{CommitMode, Consumer as _, MessageStream};
+use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
+use rdkafka::message::{BorrowedMessage, OwnedMessage};
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ use std::time::Duration;
 
 /// Time between two looks for new partitions.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
-/// Time until the next try when brokers or a registry are away.
+/// Time until the next try when brokers are away, and between two reports of an idle reader.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// Bytes of messages after which a batch ends though rows are wanted.
 const BATCH_BYTES: usize = 8 << 20;
@@ -39,70 +39,55 @@ pub(crate) struct KafkaReader {
     spec: Arc<KafkaSpec>,
     index: u32,
     count: u32,
-    rows: Rows,
+    rows: MessageRows,
     consumer: Option<Arc<Consumer>>,
     /// The next offset of each partition.
-    positions: BTreeMap<i32, i64>,
-    /// That of the partition whose messages come at the moment.
-    newest: Option<(i32, i64)>,
-    /// Partitions that the client reads.
+    positions: BTreeMap<i32, Saved>,
+    /// Partitions that the client reads, and the offsets that were given in a batch.
     assigned: BTreeMap<i32, i64>,
     changed: Offsets,
-    looking: Pending<Result<Vec<Place>>>,
+    /// Gives the number of partitions too.
+    looking: Pending<Result<(usize, Vec<Place>)>>,
     is_looking: bool,
     look_at: Instant,
     /// The source has been read before: a partition without an offset is new, and wanted from its beginning.
-    resumed: bool,
+    has_begun: bool,
     /// Nothing from here on is taken.
     bound: BTreeMap<i32, i64>,
     /// A message that waits for its schema.
     held: Option<(OwnedMessage, u32)>,
-    asking: Pending<Result<Result<Vec<u8>>>>,
-}
-
-/// Messages that became rows.
-struct Rows {
-    decoder: Decoder,
-    include: Vec<Part>,
-    columns: Columns,
-    /// Of each row; only if some are deletes.
-    weights: Option<Vec<i64>>,
-    errors: Vec<ErrorRecord>,
+    outage: Option<String>,
+    /// The ends and the outage of the last batch.
+    told: (Offsets, Option<String>),
 }
 
 impl KafkaReader {
     /// A reader that goes on at the saved offsets. It connects when it is read.
-    pub(crate) fn new(source: &ConnectorSpec, index: u32, count: u32, offsets: &Offsets) -> Result<Self> {
-        let spec = KafkaSpec::parse(source)?;
+    pub(crate) fn new(source: &ConnectorSpec, start: &ReaderStart, has_begun: bool) -> Result<Self> {
+        let spec = Arc::new(KafkaSpec::parse(source)?);
         let mut positions = BTreeMap::new();
-        for (split, offset) in offsets.iter().filter(|(split, _)| is_split_of(split, index, count)) {
+        for (split, offset) in start.offsets.iter().filter(|(split, _)| !is_note(split)) {
             let bad = |_| Error::corruption(format!("the saved offset \"{offset}\" of partition \"{split}\" is no number"));
-            positions.insert(split.parse::<i32>().map_err(bad)?, offset.parse::<i64>().map_err(bad)?);
+            let partition = split.parse::<i32>().map_err(bad)?;
+            positions.insert(partition, Saved { offset: offset.parse().map_err(bad)?, marks: Marks::read(&start.offsets, partition) });
         }
-        let rows = Rows {
-            decoder: spec.format.decoder(source, source.columns.len() - spec.include.len())?,
-            include: spec.include.clone(),
-            columns: Columns::new(&source.columns)?,
-            weights: None,
-            errors: Vec::new(),
-        };
         Ok(KafkaReader {
-            spec: Arc::new(spec),
-            index,
-            count,
-            rows,
+            rows: MessageRows::new(source, spec.clone(), &start.defaults)?,
+            spec,
+            index: start.index,
+            count: start.count,
             consumer: None,
             positions,
-            newest: None,
             assigned: BTreeMap::new(),
             changed: Offsets::new(),
             looking: Pending::idle(),
             is_looking: false,
             look_at: clock::now(),
-            resumed: !offsets.is_empty(),
+            has_begun,
             bound: BTreeMap::new(),
             held: None,
-            asking: Pending::idle(),
+            outage: None,
+            told: Default::default(),
         })
     }
 
@@ -119,14 +104,14 @@ impl KafkaReader {
     fn look(&mut self) -> Result<()> {
         let (consumer, spec, index, count) = (self.consumer()?, self.spec.clone(), self.index, self.count);
         let (positions, assigned) = (self.positions.clone(), self.assigned.clone());
-        let start = if self.resumed { Start::Earliest } else { spec.start.clone() };
+        let start = if self.has_begun { Start::Earliest } else { spec.start.clone() };
         let ask = move || {
             if spec.group.is_some() {
                 report(&consumer, &spec.topic, &positions);
             }
-            let own = |p: &i32| is_split_of(&p.to_string(), index, count) && !assigned.contains_key(p);
-            let wanted: Vec<_> = list(&consumer, &spec.topic)?.into_iter().filter(own).map(|p| (p, positions.get(&p).copied())).collect();
-            places(&consumer, &spec.topic, &wanted, &start)
+            let all = list(&consumer, &spec.topic)?;
+            let own = all.iter().filter(|p| is_split_of(&p.to_string(), index, count) && !assigned.contains_key(p));
+            Ok((all.len(), places(&consumer, &spec, &own.map(|p| (*p, positions.get(p).copied())).collect::<Vec<_>>(), &start)?))
         };
         self.is_looking = true;
         self.looking.start("look for partitions", || async move {
@@ -136,117 +121,166 @@ impl KafkaReader {
     }
 
     /// Reads from places that were found. Their offsets are worth a batch: a restart must not choose them anew.
-    fn take_up(&mut self, found: Result<Vec<Place>>) -> Result<()> {
+    fn take_up(&mut self, found: Result<(usize, Vec<Place>)>) -> Result<()> {
         self.is_looking = false;
-        self.look_at = clock::now() + LOOK_EVERY;
-        let found = match found {
-            Ok(found) => found,
-            Err(e) => {
-                tracing::warn!(topic = self.spec.topic, error = crate::redact::for_log(&e), "kafka: trying again");
-                self.look_at = clock::now() + RETRY_AFTER;
-                return Ok(());
-            }
+        self.outage = found.as_ref().err().map(Error::to_string);
+        self.look_at = clock::now() + if found.is_ok() { LOOK_EVERY } else { RETRY_AFTER };
+        let Ok((partitions, found)) = found else {
+            tracing::warn!(topic = self.spec.topic, error = self.outage.as_ref().map(|e| crate::redact::for_log(e)), "kafka: trying again");
+            // A topic that is gone may come back as another one.
+            return self.start_over();
         };
+        self.rows.is_ordered = partitions == 1;
         let failed = |e| Error::internal(format!("the Kafka client refuses a partition: {e}"));
         let mut list = TopicPartitionList::new();
-        for Place { partition, offset, gap } in found {
+        for Place { partition, offset, gap, marks } in found {
             list.add_partition_offset(&self.spec.topic, partition, Offset::Offset(offset)).map_err(failed)?;
             if let Some(gap) = gap {
                 let error = Error::user(SqlState::IO_ERROR, gap);
                 self.rows.errors.push(error_at(&position(&self.spec.topic, partition, offset), "source", &error, None, None));
             }
-            self.positions.insert(partition, offset);
-            self.assigned.insert(partition, offset);
-            self.changed.insert(partition.to_string(), offset.to_string());
+            self.positions.insert(partition, Saved { offset, marks });
+            self.assigned.insert(partition, -1);
         }
         if list.count() > 0 {
             self.consumer()?.incremental_assign(&list).map_err(failed)?;
         }
-        self.resumed = true;
+        if !std::mem::replace(&mut self.has_begun, true) && self.positions.is_empty() && self.spec.start != Start::Earliest {
+            self.changed.extend([marks::begun(self.index)]);
+        }
+        self.note_progress();
         Ok(())
     }
 
     /// The client cannot read on somewhere: all partitions are placed anew.
     fn start_over(&mut self) -> Result<()> {
+        // What was taken counts, wherever reading goes on.
+        self.note_progress();
         let mut list = TopicPartitionList::new();
         for partition in std::mem::take(&mut self.assigned).into_keys() {
             list.add_partition(&self.spec.topic, partition);
         }
         let failed = |e| Error::internal(format!("the Kafka client keeps a partition: {e}"));
-        self.consumer()?.incremental_unassign(&list).map_err(failed)?;
+        if list.count() > 0 {
+            self.consumer()?.incremental_unassign(&list).map_err(failed)?;
+        }
         self.look_at = clock::now() + RETRY_AFTER;
         Ok(())
     }
 
-    /// Decodes one message; returns its bytes. One whose schema is not known is held back.
-    fn take<M: Message>(&mut self, message: &M, detach: impl FnOnce(&M) -> OwnedMessage) -> usize {
-        if self.bound.get(&message.partition()).is_some_and(|end| message.offset() >= *end) {
-            return 0;
+    /// Moves a partition behind a message that was taken.
+    fn pass(&mut self, message: &impl Message) {
+        if let Some(saved) = self.positions.get_mut(&message.partition()) {
+            let mark = Mark::of(message);
+            saved.offset = message.offset() + 1;
+            saved.marks =
+                Marks { first: saved.marks.first.or(Some(mark)), last: Some((mark, message.timestamp().to_millis().unwrap_or(0))) };
         }
-        if let Some(id) = self.rows.decoder.missing_schema(message.key(), message.payload()) {
-            self.held = Some((detach(message), id));
-            return 0;
+    }
+
+    /// Decodes what has arrived. Nothing here waits, so a dropped call has taken no message.
+    fn take_all<'c>(
+        &mut self,
+        first: KafkaResult<BorrowedMessage<'c>>,
+        messages: &mut MessageStream<'c, super::client::Reasons>,
+        max_rows: usize,
+    ) -> Result<()> {
+        self.rows.forget_missing();
+        // Messages of a partition come together: only the first and the last one of each run are marked.
+        let (mut next, mut bytes, mut newest, mut failure) = (Some(first), 0, None::<BorrowedMessage<'c>>, None);
+        while let Some(message) = next {
+            let mut is_full = false;
+            match message {
+                Ok(message) if self.bound.get(&message.partition()).is_some_and(|end| message.offset() >= *end) => {}
+                Ok(message) => {
+                    let taken = self.rows.take(&message);
+                    if let Taken::NeedsSchema(id) = taken {
+                        self.held = Some((message.detach(), id));
+                        break;
+                    }
+                    (self.outage, is_full, bytes) = (None, taken == Taken::Last, bytes + message.payload_len() + message.key_len());
+                    if newest.as_ref().is_none_or(|newest| newest.partition() != message.partition()) {
+                        newest.iter().chain([&message]).for_each(|message| self.pass(message));
+                    }
+                    newest = Some(message);
+                }
+                // The client connects again by itself, and has kept its place.
+                Err(error) if is_passing(&error) => self.note_outage(&error),
+                Err(error) => (failure, is_full) = (Some(error), true),
+            }
+            is_full |=
+                self.rows.decoder.columns.rows() >= max_rows || bytes >= BATCH_BYTES || self.rows.errors.len() >= MAX_RECORDS_PER_EPOCH;
+            next = if is_full { None } else { messages.next().now_or_never().flatten() };
         }
-        self.rows.take(message);
-        // Messages of a partition come together.
-        let (partition, next) = (message.partition(), message.offset() + 1);
-        match &mut self.newest {
-            Some((same, offset)) if *same == partition => *offset = next,
-            other => {
-                if let Some((before, offset)) = other.replace((partition, next)) {
-                    self.positions.insert(before, offset);
+        newest.iter().for_each(|message| self.pass(message));
+        self.note_progress();
+        let Some(error) = failure else { return Ok(()) };
+        tracing::warn!(topic = self.spec.topic, error = crate::redact::for_log(&error), "kafka: reading starts over");
+        self.outage = Some(format!("Kafka cannot be read: {error}"));
+        self.start_over()
+    }
+
+    fn note_outage(&mut self, error: &KafkaError) {
+        if error.rdkafka_error_code() == Some(RDKafkaErrorCode::AllBrokersDown) && self.outage.is_none() {
+            self.outage =
+                self.consumer.as_ref().map(|consumer| consumer.context().unavailable("Kafka cannot be reached", error).to_string());
+            // A look that succeeds ends it.
+            self.look_at = clock::now();
+        }
+    }
+
+    /// Asks for the schema of the message that is held back, and decodes it.
+    async fn learn(&mut self, id: u32) {
+        if let Err(error) = self.rows.learn(id, self.outage.is_some()).await {
+            tracing::warn!(topic = self.spec.topic, error = crate::redact::for_log(&error), "kafka: a schema is asked for again");
+            self.outage = Some(error.to_string());
+            return;
+        }
+        self.outage = None;
+        let Some((message, _)) = self.held.take() else { return };
+        match self.rows.take(&message) {
+            Taken::NeedsSchema(id) => self.held = Some((message, id)),
+            Taken::Done | Taken::Last => self.pass(&message),
+        }
+        self.note_progress();
+    }
+
+    /// Moves behind the markers of transactions, which the client passes without giving a message. All that it gave was taken.
+    fn pass_markers(&mut self, consumer: &Consumer) {
+        for found in consumer.position().iter().flat_map(TopicPartitionList::elements) {
+            let partition = found.partition();
+            let is_known = self.assigned.contains_key(&partition) && self.told.0.contains_key(&partition.to_string());
+            if let (Offset::Offset(offset), Some(saved)) = (found.offset(), self.positions.get_mut(&partition).filter(|_| is_known)) {
+                let end =
+                    self.told.0[&partition.to_string()].parse().unwrap_or(0).min(self.bound.get(&partition).copied().unwrap_or(i64::MAX));
+                // Only up to the end: a position from before the partition was placed anew may be stale.
+                if offset == end || self.bound.get(&partition) == Some(&end) && offset > end {
+                    saved.offset = saved.offset.max(end);
                 }
             }
         }
-        message.payload().map_or(0, <[u8]>::len) + message.key().map_or(0, <[u8]>::len)
-    }
-
-    /// Notes what the registry says of the schema that a message waits for, and decodes the message.
-    fn learn(&mut self, answer: Result<Result<Vec<u8>>>) {
-        let Some((message, id)) = self.held.take() else { return };
-        match answer {
-            Ok(schema) => {
-                self.rows.decoder.learn(Some(id), schema.as_deref().map_err(Clone::clone));
-                self.take(&message, OwnedMessage::clone);
-            }
-            Err(error) => {
-                tracing::warn!(topic = self.spec.topic, error = crate::redact::for_log(&error), "kafka: a schema is asked for again");
-                self.held = Some((message, id));
-            }
-        }
-    }
-
-    fn ask(&mut self) -> Result<()> {
-        let Some((_, id)) = &self.held else { return Ok(()) };
-        let (id, is_protobuf) = (*id, self.spec.format.is_protobuf());
-        let registry = self.spec.format.registry.clone().ok_or_else(|| Error::internal("a schema is wanted and there is no registry"))?;
-        self.asking.start("ask for a schema", || async move {
-            let answer = registry.schema(id, is_protobuf).await;
-            if answer.is_err() {
-                clock::sleep(RETRY_AFTER).await;
-            }
-            answer
-        });
-        Ok(())
+        self.note_progress();
     }
 
     fn note_progress(&mut self) {
-        if let Some((partition, offset)) = self.newest.take() {
-            self.positions.insert(partition, offset);
-        }
-        for (partition, offset) in &self.positions {
-            if self.assigned.get(partition).is_some_and(|before| before != offset) {
-                self.assigned.insert(*partition, *offset);
-                self.changed.insert(partition.to_string(), offset.to_string());
+        for (partition, saved) in &self.positions {
+            if let Some(given) = self.assigned.get_mut(partition).filter(|given| **given != saved.offset) {
+                *given = saved.offset;
+                self.changed.insert(partition.to_string(), saved.offset.to_string());
+                saved.marks.write(*partition, &mut self.changed);
             }
         }
     }
 
+    fn ends(&self) -> Offsets {
+        self.consumer.as_ref().map(|consumer| consumer.context().ends()).unwrap_or_default()
+    }
+
     fn emit(&mut self) -> Result<Option<SourceBatch>> {
-        let rows = &mut self.rows;
-        let (errors, offsets) = (std::mem::take(&mut rows.errors), std::mem::take(&mut self.changed));
-        let ends = self.consumer.as_ref().map(|c| c.context().ends()).unwrap_or_default();
-        Ok(Some(SourceBatch { weights: rows.weights.take(), ends, ..SourceBatch::new(rows.columns.finish()?, errors, offsets) }))
+        let (errors, offsets) = (std::mem::take(&mut self.rows.errors), std::mem::take(&mut self.changed));
+        let (rows, weights) = self.rows.decoder.columns.finish_changes()?;
+        self.told = (self.ends(), self.outage.clone());
+        Ok(Some(SourceBatch { weights, ends: self.told.0.clone(), outage: self.outage.clone(), ..SourceBatch::new(rows, errors, offsets) }))
     }
 }
 
@@ -264,10 +298,10 @@ impl Bounded for KafkaReader {
 }
 
 /// Tells the brokers how far the source is, for tools that look at consumer groups. Nothing here reads it.
-fn report(consumer: &Consumer, topic: &str, positions: &BTreeMap<i32, i64>) {
+fn report(consumer: &Consumer, topic: &str, positions: &BTreeMap<i32, Saved>) {
     let mut list = TopicPartitionList::new();
-    for (partition, offset) in positions {
-        if let Err(error) = list.add_partition_offset(topic, *partition, Offset::Offset(*offset)) {
+    for (partition, saved) in positions {
+        if let Err(error) = list.add_partition_offset(topic, *partition, Offset::Offset(saved.offset)) {
             tracing::debug!(%error, "kafka: an offset is not reported");
         }
     }
@@ -278,106 +312,34 @@ fn report(consumer: &Consumer, topic: &str, positions: &BTreeMap<i32, i64>) {
     }
 }
 
-fn position(topic: &str, partition: i32, offset: i64) -> serde_json::Value {
-    serde_json::json!({ "topic": topic, "partition": partition, "offset": offset })
-}
-
-impl Rows {
-    fn take(&mut self, message: &impl Message) {
-        let rows = self.columns.rows();
-        match self.decode(message) {
-            Ok(Op::Nothing) => {}
-            Ok(op) => {
-                self.columns.end_row();
-                if op == Op::Delete || self.weights.is_some() {
-                    self.weights.get_or_insert_with(|| vec![1; rows]).push(if op == Op::Delete { -1 } else { 1 });
-                }
-            }
-            Err((error, column)) => {
-                self.columns.abandon_row();
-                let at = position(message.topic(), message.partition(), message.offset());
-                self.errors.push(error_at(&at, "decode", &error, column, message.payload().or(message.key())));
-            }
-        }
-    }
-
-    fn decode(&mut self, message: &impl Message) -> Result<Op, Problem> {
-        let values = self.columns.columns_mut().len() - self.include.len();
-        let (values, besides) = self.columns.columns_mut().split_at_mut(values);
-        let op = self.decoder.decode(message.key(), message.payload(), values)?;
-        if op == Op::Nothing {
-            return Ok(op);
-        }
-        for (part, column) in self.include.iter().zip(besides) {
-            let time = message.timestamp().to_millis().filter(|t| *t >= 0);
-            let header = |name: &str| {
-                let headers = message.headers()?;
-                (0..headers.count()).filter_map(|i| headers.try_get(i)).filter(|h| h.key == name).find_map(|h| h.value)
-            };
-            let appended = match part {
-                Part::Key => message.key().map(|key| column.append_bytes(key)),
-                Part::Partition => Some(column.append_integer(message.partition().into())),
-                Part::Offset => Some(column.append_integer(message.offset())),
-                Part::Timestamp => time.map(|time| column.append_time(time, eddyline_formats::columns::Ticks::Millis)),
-                Part::Header(name) => header(name).map(|value| column.append_bytes(value)),
-            };
-            appended.unwrap_or_else(|| column.append_null()).map_err(|e| (e, Some(column.name.clone())))?;
-        }
-        Ok(op)
-    }
-}
-
 #[async_trait]
 impl SourceReader for KafkaReader {
     async fn next(&mut self, max_rows: usize) -> Result<Option<SourceBatch>> {
         loop {
-            if !self.changed.is_empty() || !self.rows.errors.is_empty() || self.held.is_some() && self.rows.columns.rows() > 0 {
+            if !self.changed.is_empty() || !self.rows.errors.is_empty() || self.outage != self.told.1 {
                 return self.emit();
             }
-            if self.held.is_some() {
-                self.ask()?;
-                let answer = self.asking.wait().await?;
-                self.learn(answer);
-                self.note_progress();
+            if let Some((_, id)) = self.held {
+                self.learn(id).await;
                 continue;
             }
             if !self.is_looking && clock::now() >= self.look_at {
                 self.look()?;
             }
             let consumer = self.consumer()?;
-            // One stream for many messages: each costs a lock or two to begin with.
+            // One stream for many messages: each costs a lock or two to begin with. It is polled without partitions too, for its errors.
             let mut messages = consumer.stream();
-            let first = tokio::select! {
+            tokio::select! {
                 biased;
-                found = self.looking.wait(), if self.is_looking => {
-                    self.take_up(found?)?;
-                    continue;
-                }
-                message = messages.next(), if !self.assigned.is_empty() => message,
-                () = clock::sleep_until(self.look_at), if !self.is_looking => continue,
-            };
-            // From here on nothing waits: a dropped call has taken no message.
-            let (mut next, mut bytes) = (first, 0);
-            while let Some(message) = next {
-                match message {
-                    Ok(message) => bytes += self.take(&message, |m| m.detach()),
-                    // The client connects again by itself, and has kept its place.
-                    Err(error) if is_passing(&error) => {}
-                    Err(error) => {
-                        tracing::warn!(topic = self.spec.topic, error = crate::redact::for_log(&error), "kafka: reading starts over");
-                        // What was taken counts, wherever reading goes on.
-                        self.note_progress();
-                        self.start_over()?;
-                        break;
+                found = self.looking.wait(), if self.is_looking => self.take_up(found?)?,
+                Some(first) = messages.next() => self.take_all(first, &mut messages, max_rows)?,
+                () = clock::sleep(RETRY_AFTER) => {
+                    self.pass_markers(&consumer);
+                    // A view that has joined a shared reader meanwhile hears of the outage too.
+                    if self.ends() != self.told.0 || self.outage.is_some() {
+                        return self.emit();
                     }
                 }
-                let is_full =
-                    self.rows.columns.rows() >= max_rows || bytes >= BATCH_BYTES || self.rows.errors.len() >= MAX_RECORDS_PER_EPOCH;
-                next = if is_full || self.held.is_some() { None } else { messages.next().now_or_never().flatten() };
-            }
-            self.note_progress();
-            if self.rows.columns.rows() > 0 {
-                return self.emit();
             }
         }
     }

@@ -6,13 +6,14 @@
 use super::client::{CONSUMER, Reasons, refused, settings, trouble};
 use super::{Connection, PATIENCE, partitions};
 use crate::options::Options;
-use crate::sink::{Changes, SinkOpening, SinkWriter};
+use crate::sink::{Changes, SinkOpening, SinkWriter, Written, planner_options};
+use crate::sink_format::SinkFormat;
 use async_trait::async_trait;
 use eddyline_env::{clock, spawn};
-use eddyline_formats::message::{Envelope, JsonMessages};
+use eddyline_formats::message::{Encoded, MessageEncoder};
 use eddyline_protocol::ConnectorSpec;
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
-use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, TopicReplication};
+use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, ResourceSpecifier, TopicReplication};
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
@@ -23,11 +24,19 @@ use std::time::Duration;
 /// How long brokers may take to answer, or to take messages.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
+/// No message is larger: the producer's queue must hold it.
+const QUEUE_BYTES: usize = 100 << 20;
+
+/// What the headers of a record and of its batch add to a message, at most.
+const RECORD_OVERHEAD: usize = 97;
+
 /// The settings of a sink.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct KafkaSinkSpec {
     topic: String,
-    envelope: Envelope,
+    format: SinkFormat,
+    /// The largest message, if the topic is not to be asked.
+    max_message_bytes: Option<usize>,
     exactly_once: bool,
     /// Partitions and copies of the topic, if it is to be created.
     create: Option<(i32, i32)>,
@@ -41,24 +50,16 @@ const PRODUCER: [(&str, &str); 5] = [
     ("partitioner", "murmur2_random"),
     ("linger.ms", "5"),
     ("compression.type", "lz4"),
-    ("queue.buffering.max.kbytes", "65536"),
+    ("queue.buffering.max.kbytes", "131072"),
 ];
 
 impl KafkaSinkSpec {
     /// Reads and checks the options.
     pub(crate) fn parse(spec: &ConnectorSpec) -> Result<Self> {
-        let envelope = Envelope::of_format(&spec.format)?;
-        if !matches!(spec.encode.as_str(), "" | "json") {
-            let message = format!("connector \"kafka\" cannot write ENCODE {}", spec.encode.to_uppercase());
-            return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, message).with_hint("Use ENCODE JSON."));
-        }
-        let mut encode = Options::new(&spec.encode_options);
-        // The planner's: see `sql::stream::sink`.
-        encode.text("force_append_only");
-        encode.finish("ENCODE JSON")?;
+        let format = SinkFormat::parse(spec)?;
         let mut options = Options::new(&spec.options);
-        options.text("primary_key");
-        options.text("force_append_only");
+        planner_options(&mut options);
+        let max_message_bytes = options.parse("properties.message.max.bytes", "a number of bytes")?;
         let topic = options.required("topic", "the topic's name")?.to_owned();
         let connection = Connection::parse(&mut options)?;
         let exactly_once = options.flag("exactly_once", true)?;
@@ -68,13 +69,23 @@ impl KafkaSinkSpec {
         options.finish("connector \"kafka\"")?;
         // -1: as the brokers are set.
         let create = create.then_some((i32::try_from(partitions).unwrap_or(i32::MAX), copies.unwrap_or(-1)));
-        let spec = KafkaSinkSpec { topic, envelope, exactly_once, create, connection };
+        let spec = KafkaSinkSpec { topic, format, max_message_bytes, exactly_once, create, connection };
         settings(&spec.connection, &PRODUCER)?;
         Ok(spec)
     }
 
-    fn producer(&self, name: &str) -> Result<BaseProducer<Reasons>> {
+    /// The topic's `max.message.bytes`; `None` if the brokers do not tell.
+    async fn topic_limit(&self) -> Option<usize> {
+        let admin: AdminClient<Reasons> = settings(&self.connection, &[]).ok()?.create_with_context(Reasons::default()).ok()?;
+        let options = AdminOptions::new().request_timeout(Some(PATIENCE));
+        let described = admin.describe_configs([&ResourceSpecifier::Topic(&self.topic)], &options).await.ok()?.pop()?.ok()?;
+        described.get("max.message.bytes")?.value.as_ref()?.parse().ok()
+    }
+
+    /// Without a known limit the brokers decide what is too large.
+    fn producer(&self, name: &str, limit: Option<usize>) -> Result<BaseProducer<Reasons>> {
         let mut config = settings(&self.connection, &PRODUCER)?;
+        config.set("message.max.bytes", limit.unwrap_or(QUEUE_BYTES).clamp(1000, QUEUE_BYTES).to_string());
         if self.exactly_once {
             config.set("transactional.id", name);
         }
@@ -83,7 +94,9 @@ impl KafkaSinkSpec {
 }
 
 /// Whether the brokers answer, have the topic and let us write transactions. Creates the topic if that is wanted.
-pub(crate) async fn reach_sink(spec: KafkaSinkSpec) -> Result<()> {
+pub(crate) async fn reach_sink(sink: ConnectorSpec) -> Result<()> {
+    let spec = KafkaSinkSpec::parse(&sink)?;
+    let (format, topic) = (spec.format.clone(), spec.topic.clone());
     let consumer = Arc::new(super::client::consumer(&spec.connection, None)?);
     let asking = consumer.clone();
     let ask = async {
@@ -93,18 +106,19 @@ pub(crate) async fn reach_sink(spec: KafkaSinkSpec) -> Result<()> {
         let asked = spawn::blocking(move || {
             partitions::list(&asking, &spec.topic)?;
             if spec.exactly_once {
-                let producer = spec.producer("eddyline-check")?;
+                let producer = spec.producer("eddyline-check", None)?;
                 let answer = producer.init_transactions(PATIENCE);
                 answer.map_err(|e| producer.context().unavailable("Kafka takes no transactions", &e))?;
             }
-            Ok(())
+            Ok::<_, Error>(())
         });
         asked.await.map_err(|e| Error::internal(format!("a question to Kafka ended: {e}")))?
     };
     tokio::select! {
-        answer = ask => answer,
-        error = trouble(&consumer, PATIENCE) => Err(error),
+        answer = ask => answer?,
+        error = trouble(&consumer, PATIENCE) => return Err(error),
     }
+    format.encoder(&topic, &[], "").await.map(drop)
 }
 
 async fn create_topic(spec: &KafkaSinkSpec, partitions: i32, copies: i32) -> Result<()> {
@@ -124,9 +138,9 @@ pub(crate) struct KafkaWriter(Arc<Writer>);
 
 struct Writer {
     spec: KafkaSinkSpec,
-    /// The transactional id, and the consumer group whose offset is our position.
-    name: String,
-    key: Vec<usize>,
+    encoder: MessageEncoder,
+    /// Bytes of the largest message.
+    limit: usize,
     producer: BaseProducer<Reasons>,
     /// Only asks for the group's offset; `None` if positions are not kept.
     group: Option<BaseConsumer<Reasons>>,
@@ -135,9 +149,12 @@ struct Writer {
 impl KafkaWriter {
     /// Connects, and shuts out earlier writers of the sink.
     pub(crate) async fn open(opening: SinkOpening) -> Result<Self> {
+        let spec = KafkaSinkSpec::parse(&opening.spec)?;
+        let encoder = spec.format.encoder(&spec.topic, &opening.key, &opening.name).await?;
+        let limit = if spec.max_message_bytes.is_some() { spec.max_message_bytes } else { spec.topic_limit().await };
         blocking(move || {
-            let spec = KafkaSinkSpec::parse(&opening.spec)?;
-            let producer = spec.producer(&opening.name)?;
+            // The name is the transactional ID, and the consumer group whose offset is our position.
+            let producer = spec.producer(&opening.name, limit)?;
             let mut group = None;
             if spec.exactly_once {
                 let answer = producer.init_transactions(TIMEOUT);
@@ -146,7 +163,7 @@ impl KafkaWriter {
                 let consumer = config.set("group.id", &opening.name).create_with_context(Reasons::default());
                 group = Some(consumer.map_err(refused)?);
             }
-            Ok(KafkaWriter(Arc::new(Writer { spec, name: opening.name, key: opening.key, producer, group })))
+            Ok(KafkaWriter(Arc::new(Writer { spec, encoder, limit: limit.unwrap_or(QUEUE_BYTES).min(QUEUE_BYTES), producer, group })))
         })
         .await
     }
@@ -163,7 +180,7 @@ impl Writer {
         move |e| reasons.unavailable(&what, &e)
     }
 
-    fn position(&self) -> Result<Option<i64>> {
+    fn position(&self, first: i64) -> Result<Option<i64>> {
         let Some(group) = &self.group else { return Ok(None) };
         let mut asked = TopicPartitionList::new();
         asked.add_partition(&self.spec.topic, 0);
@@ -171,7 +188,7 @@ impl Writer {
         let found = answer.find_partition(&self.spec.topic, 0).map(|p| p.offset());
         Ok(match found {
             Some(Offset::Offset(position)) => Some(position),
-            _ => None,
+            _ => Some(first),
         })
     }
 
@@ -186,26 +203,21 @@ impl Writer {
         }
     }
 
-    fn write(&self, changes: &Changes) -> Result<()> {
-        let Some(group) = &self.group else {
-            self.send(changes)?;
-            self.producer.flush(TIMEOUT).map_err(self.failed("Kafka takes no messages"))?;
-            return match self.producer.context().undelivered() {
-                Some(error) => Err(self.failed("Kafka takes no messages")(error)),
-                None => Ok(()),
-            };
-        };
+    fn write(&self, changes: &Changes) -> Result<Written> {
+        let Some(group) = &self.group else { return self.send(changes) };
         self.check_connection()?;
         self.producer.begin_transaction().map_err(self.failed("Kafka begins no transaction"))?;
-        let done = self.send(changes).and_then(|()| {
+        let failed = self.failed("Kafka commits no transaction");
+        let done = self.send(changes).and_then(|written| {
+            if !matches!(written, Written::All) {
+                return self.producer.abort_transaction(TIMEOUT).map(|()| written).map_err(&failed);
+            }
             let mut position = TopicPartitionList::new();
-            let failed = self.failed("Kafka commits no transaction");
             position.add_partition_offset(&self.spec.topic, 0, Offset::Offset(changes.end)).map_err(&failed)?;
             let group = group.group_metadata().ok_or_else(|| Error::internal("a consumer without a group"))?;
             self.producer.send_offsets_to_transaction(&position, &group, TIMEOUT).map_err(&failed)?;
-            self.producer.flush(TIMEOUT).map_err(&failed)?;
             self.check_connection()?;
-            self.producer.commit_transaction(TIMEOUT).map_err(&failed)
+            self.producer.commit_transaction(TIMEOUT).map(|()| written).map_err(&failed)
         });
         if done.is_err() {
             // If not even this works, the next writer's beginning ends the transaction.
@@ -214,37 +226,61 @@ impl Writer {
         done
     }
 
-    fn send(&self, changes: &Changes) -> Result<()> {
-        let keys = if self.key.is_empty() { None } else { Some(changes.rows.project(&self.key)?) };
-        let messages =
-            JsonMessages::new(self.spec.envelope, &changes.kinds, &changes.rows, keys.as_ref(), &self.name, clock::unix_millis());
+    /// Returns when the brokers have answered to every message. None is sent if one is known to be rejected.
+    fn send(&self, changes: &Changes) -> Result<Written> {
+        let (mut messages, mut bytes, mut too_large) = (Vec::new(), Vec::new(), Vec::new());
+        let mut rejected = self.encoder.each(&changes.kinds, &changes.rows, clock::unix_millis(), |Encoded { row, key, value }| {
+            let start = bytes.len();
+            messages.push([key, value].map(|part| {
+                let start = bytes.len();
+                part.map(|part| bytes.extend_from_slice(part)).map(|()| start..bytes.len())
+            }));
+            if bytes.len() - start + RECORD_OVERHEAD > self.limit && too_large.last().is_none_or(|(last, _)| *last != row) {
+                let message = format!("the message has {} bytes, and the topic takes {}", bytes.len() - start, self.limit);
+                too_large.push((row, Error::user(SqlState::LIMIT_EXCEEDED, message)));
+            }
+            Ok(())
+        })?;
+        rejected.append(&mut too_large);
+        if !rejected.is_empty() {
+            rejected.sort_by_key(|(row, _)| *row);
+            return Ok(Written::RejectedRows(rejected));
+        }
         let deadline = clock::now() + TIMEOUT;
-        messages.each(|(key, value)| {
-            let mut record = BaseRecord::<[u8], [u8]> { key, payload: value, ..BaseRecord::to(&self.spec.topic) };
-            loop {
-                let (error, back) = match self.producer.send(record) {
-                    Ok(()) => return Ok(()),
-                    Err(refused) => refused,
-                };
-                let is_full = error.rdkafka_error_code() == Some(RDKafkaErrorCode::QueueFull);
-                if !is_full || clock::now() > deadline {
-                    return Err(self.failed("Kafka takes no message")(error));
+        let failed = self.failed("Kafka takes no messages");
+        let sent = messages.into_iter().try_for_each(|parts| {
+            let [key, payload] = parts.map(|part| part.map(|range| &bytes[range]));
+            let mut record = BaseRecord::<[u8], [u8]> { key, payload, ..BaseRecord::to(&self.spec.topic) };
+            while let Err((error, back)) = self.producer.send(record) {
+                if error.rdkafka_error_code() != Some(RDKafkaErrorCode::QueueFull) || clock::now() > deadline {
+                    return Err(error);
                 }
                 self.producer.poll(Duration::from_millis(20));
                 record = back;
             }
-        })
+            Ok(())
+        });
+        self.producer.flush(TIMEOUT).map_err(&failed)?;
+        // After the first message that fails, the producer refuses the others for that reason.
+        let Some(error) = self.producer.context().undelivered().or(sent.err()) else { return Ok(Written::All) };
+        use RDKafkaErrorCode::{InvalidRecord, MessageBatchTooLarge, MessageSizeTooLarge};
+        match error.rdkafka_error_code() {
+            Some(code @ (InvalidRecord | MessageBatchTooLarge | MessageSizeTooLarge)) => {
+                Ok(Written::RejectedBatch(Error::user(SqlState::DATA_EXCEPTION, format!("Kafka rejects the message: {code}"))))
+            }
+            _ => Err(failed(error)),
+        }
     }
 }
 
 #[async_trait]
 impl SinkWriter for KafkaWriter {
-    async fn position(&mut self) -> Result<Option<i64>> {
+    async fn position(&mut self, first: i64) -> Result<Option<i64>> {
         let writer = self.0.clone();
-        blocking(move || writer.position()).await
+        blocking(move || writer.position(first)).await
     }
 
-    async fn write(&mut self, changes: Changes) -> Result<()> {
+    async fn write(&mut self, changes: Changes) -> Result<Written> {
         let writer = self.0.clone();
         blocking(move || writer.write(&changes)).await
     }

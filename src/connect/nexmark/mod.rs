@@ -6,6 +6,7 @@
 
 mod bid;
 
+use crate::datagen::check_types;
 use crate::options::{Options, invalid};
 use crate::pace::Pace;
 use crate::{Offsets, SourceBatch, SourceReader, is_split_of};
@@ -16,7 +17,7 @@ use arrow::array::{ArrayRef, AsArray, Int32Array, Int64Array, RecordBatch, Recor
 use arrow::datatypes::{DataType, Int64Type, SchemaRef, TimeUnit};
 use async_trait::async_trait;
 use bid::Bids;
-use eddyline_formats::columns::{check_types, of_micros, sql_name, timestamps};
+use eddyline_formats::convert::{of_micros, timestamps};
 use eddyline_protocol::catalog::schema_of;
 use eddyline_protocol::{ColumnDef, ConnectorSpec};
 use eddyline_types::{Error, Result, SqlState};
@@ -164,7 +165,7 @@ impl Nexmark {
                 Value::Time => (matches!(column.data_type, DataType::Timestamp(..)), "TIMESTAMP"),
             };
             if !good {
-                let is = sql_name(&column.data_type).unwrap_or("another type");
+                let is = column.type_name();
                 let message = format!("column \"{}\" of nexmark events is {wanted}, not {is}", column.name);
                 return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, message));
             }
@@ -234,8 +235,8 @@ fn of_type(column: &ArrayRef, data_type: &DataType) -> Result<ArrayRef> {
             Arc::new(Int32Array::from(narrow.map_err(too_large)?))
         }
         DataType::Timestamp(unit, zone) => {
-            let values = numbers(column).iter().map(|ms| of_micros(ms * 1000, *unit)).collect::<Result<Vec<i64>, _>>();
-            let values = values.map_err(|_| Error::user(SqlState::DATETIME_OVERFLOW, "a nexmark time is out of range"))?;
+            let values = numbers(column).iter().map(|ms| of_micros(ms * 1000, *unit)).collect::<Option<Vec<i64>>>();
+            let values = values.ok_or_else(|| Error::user(SqlState::DATETIME_OVERFLOW, "a nexmark time is out of range"))?;
             timestamps(values.into(), None, *unit, zone.clone())
         }
         _ => column.clone(),
@@ -455,10 +456,10 @@ mod tests {
     async fn a_bounded_source_ends_and_goes_on_after_a_restart() {
         let spec = spec("Bid", Kind::Bid.column_defs(), &[("nexmark.event.num", "1000")]);
         let all = chunks(Kind::Bid, 1000, usize::MAX).unwrap().remove(0);
-        let mut reader = crate::open(&spec, 0, 1, Offsets::new()).await.unwrap();
+        let mut reader = crate::open(&spec, crate::ReaderStart::new(0, 1, Offsets::new())).unwrap();
         let first = reader.next(300).await.unwrap().unwrap();
         assert_eq!(first.rows, all.slice(0, 300));
-        let mut again = crate::open(&spec, 0, 1, first.offsets).await.unwrap();
+        let mut again = crate::open(&spec, crate::ReaderStart::new(0, 1, first.offsets)).unwrap();
         let rest = again.next(10_000).await.unwrap().unwrap();
         assert_eq!(rest.rows, all.slice(300, 620));
         assert!(again.next(10_000).await.unwrap().is_none());

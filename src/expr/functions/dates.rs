@@ -6,6 +6,7 @@ use crate::errors::from_arrow;
 use crate::operators::time::{move_moment, scale, span};
 use arrow::datatypes::IntervalMonthDayNano;
 use eddyline_types::time_parse::days_from_civil;
+use eddyline_types::time_parse::{POSTGRES_EPOCH, round_micros};
 use eddyline_types::time_zone::Zone;
 use eddyline_types::value_text::civil_from_days;
 use eddyline_types::{Error, Result, SqlState};
@@ -176,17 +177,6 @@ fn truncate_in(zone: Zone, field: &str, instant: i64) -> Result<i64> {
     let keeps_offset = ["hour", "minute", "second"].iter().any(|unit| field.contains(unit));
     Ok(if keeps_offset { instant - (local - start) } else { zone.to_instant(start) })
 }
-
-/// Rounds to `digits` fractional digits of a second, halves away from `origin`.
-fn round_micros(micros: i64, digits: i32, origin: i64) -> i64 {
-    let unit = 10i64.pow(6 - digits.clamp(0, 6).unsigned_abs());
-    let rest = micros.rem_euclid(unit);
-    let up = rest * 2 > unit || (rest * 2 == unit && micros > origin);
-    if is_infinite(micros) { micros } else { micros.saturating_add(if up { unit - rest } else { -rest }) }
-}
-
-/// 2000-01-01, from which PostgreSQL counts.
-const POSTGRES_EPOCH: i64 = 10_957 * DAY;
 
 /// The interval with these sums of fields, divided by `count`.
 pub(super) fn interval_quotient(months: i64, days: i64, micros: i64, count: i64) -> Result<IntervalMonthDayNano> {

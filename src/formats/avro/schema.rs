@@ -1,224 +1,250 @@
-//! Avro schemas, as far as decoding needs them.
+//! Avro schemas.
 //!
-//! Read here and not by a library, for what tells times and decimals of Debezium apart stands in attributes that libraries drop.
+//! Parsed here and not by a library: what tells Debezium's times and decimals apart stands in attributes that libraries drop.
 
-use crate::columns::Ticks;
-use crate::json::Meaning;
+use crate::SchemaSource;
+use crate::logical::Logical;
 use eddyline_types::{Error, Result, SqlState};
-use serde_json::Value;
+use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Nesting that a schema may have.
-const MAX_DEPTH: usize = 64;
+/// Nesting that a schema or a value may have.
+pub(super) const MAX_DEPTH: usize = 100;
 
 /// A schema.
 #[derive(Clone, Debug)]
 pub struct AvroSchema {
-    pub(super) records: Vec<Record>,
-    pub(super) root: Typed,
+    pub(super) records: Vec<RecordType>,
+    pub(super) root: AvroType,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct RecordType {
+    pub(super) name: String,
+    pub(super) fields: Vec<AvroField>,
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Record {
-    pub(super) fields: Vec<(String, Typed)>,
+pub(super) struct AvroField {
+    pub(super) name: String,
+    pub(super) aliases: Vec<String>,
+    pub(super) of: AvroType,
+    /// As JSON.
+    pub(super) default: Option<String>,
 }
 
 /// A type and what its values stand for.
 #[derive(Clone, Debug)]
-pub(super) struct Typed {
+pub(super) struct AvroType {
     pub(super) kind: Kind,
-    pub(super) meaning: Meaning,
+    pub(super) logical: Logical,
 }
 
 #[derive(Clone, Debug)]
 pub(super) enum Kind {
     Null,
     Boolean,
-    /// `int` and `long` are written alike.
-    Integer,
+    Int,
+    Long,
     Float,
     Double,
     Bytes,
     Text,
-    Fixed(usize),
-    Enum(Arc<[String]>),
-    Array(Box<Typed>),
-    Map(Box<Typed>),
-    Union(Vec<Typed>),
+    Fixed(Arc<str>, usize),
+    Enum(Arc<str>, Arc<[String]>),
+    Array(Box<AvroType>),
+    Map(Box<AvroType>),
+    Union(Vec<AvroType>),
     /// By its place among the records: they may hold themselves.
     Record(usize),
 }
+
+const PRIMITIVES: [(&str, Kind); 8] = [
+    ("null", Kind::Null),
+    ("boolean", Kind::Boolean),
+    ("int", Kind::Int),
+    ("long", Kind::Long),
+    ("float", Kind::Float),
+    ("double", Kind::Double),
+    ("bytes", Kind::Bytes),
+    ("string", Kind::Text),
+];
 
 fn wrong(what: impl std::fmt::Display) -> Error {
     Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("the Avro schema is malformed: {what}"))
 }
 
-impl AvroSchema {
-    /// Reads the JSON of a schema.
-    pub fn parse(text: &str) -> Result<Self> {
-        let value: Value = serde_json::from_str(text).or_else(|e| {
-            // A primitive type may stand alone.
-            if text.chars().all(|c| c.is_ascii_alphanumeric()) { Ok(Value::from(text)) } else { Err(wrong(e)) }
-        })?;
-        let mut parser = Parser::default();
-        let root = parser.read(&value, "", 0)?;
-        let records = parser.records.into_iter().map(|r| r.ok_or_else(|| wrong("a record has no fields"))).collect::<Result<_>>()?;
-        Ok(AvroSchema { records, root })
+impl AvroType {
+    /// The types that a value can have.
+    pub(super) fn branches(&self) -> &[AvroType] {
+        if let Kind::Union(branches) = &self.kind { branches } else { std::slice::from_ref(self) }
     }
 
-    /// The record that a type is, through unions with null.
-    pub(super) fn record_of(&self, typed: &Typed) -> Option<usize> {
-        match &typed.kind {
-            Kind::Record(at) => Some(*at),
-            Kind::Union(parts) => parts.iter().find_map(|p| if let Kind::Record(at) = p.kind { Some(at) } else { None }),
-            _ => None,
-        }
+    /// The only one of them besides null.
+    pub(super) fn only_branch(&self) -> Option<&AvroType> {
+        let mut others = self.branches().iter().filter(|branch| !matches!(branch.kind, Kind::Null));
+        others.next().filter(|_| others.next().is_none())
     }
 
-    /// Name and type of the root record's fields, as columns of a table that holds them.
-    pub fn columns(&self) -> Vec<(String, &'static str)> {
-        let root = self.record_of(&self.root);
-        // Of a change, the row that it leaves.
-        let after = root.and_then(|r| self.records[r].fields.iter().find(|(name, _)| name == "after").and_then(|(_, t)| self.record_of(t)));
-        let fields = after.or(root).map(|r| self.records[r].fields.as_slice()).unwrap_or_default();
-        fields.iter().filter_map(|(name, typed)| Some((name.clone(), sql_type(typed)?))).collect()
+    /// The records among them.
+    pub(super) fn records(&self) -> impl Iterator<Item = usize> {
+        self.branches().iter().filter_map(|branch| if let Kind::Record(at) = branch.kind { Some(at) } else { None })
     }
 }
 
-/// The SQL type for values; `None`: there is none.
-fn sql_type(typed: &Typed) -> Option<&'static str> {
-    Some(match (&typed.kind, typed.meaning) {
-        (Kind::Union(parts), _) => {
-            let mut others = parts.iter().filter(|p| !matches!(p.kind, Kind::Null));
-            return others.next().filter(|_| others.next().is_none()).and_then(sql_type);
+impl AvroSchema {
+    /// Reads the JSON of a schema and of those that it refers to.
+    pub fn parse(source: &SchemaSource) -> Result<Self> {
+        let mut parser = Parser::default();
+        for (_, text) in &source.references {
+            parser.text(text)?;
         }
-        (_, Meaning::Decimal(_)) => "NUMERIC",
-        (Kind::Integer, Meaning::Time(Ticks::Days)) => "DATE",
-        (Kind::Integer, Meaning::Clock(_)) => "TIME",
-        (Kind::Integer, Meaning::Time(_)) => "TIMESTAMP",
-        (Kind::Boolean, _) => "BOOLEAN",
-        (Kind::Integer, _) => "BIGINT",
-        (Kind::Float, _) => "REAL",
-        (Kind::Double, _) => "DOUBLE PRECISION",
-        (Kind::Bytes | Kind::Fixed(_), _) => "BYTEA",
-        (Kind::Text | Kind::Enum(_), _) => "VARCHAR",
-        (Kind::Array(item), _) => match sql_type(item)? {
-            "BIGINT" => "BIGINT[]",
-            "DOUBLE PRECISION" => "DOUBLE PRECISION[]",
-            "BOOLEAN" => "BOOLEAN[]",
-            "VARCHAR" => "VARCHAR[]",
-            _ => return None,
-        },
-        (Kind::Null | Kind::Map(_) | Kind::Record(_), _) => return None,
-    })
+        let root = parser.text(&source.bytes)?;
+        Ok(AvroSchema { records: parser.records, root })
+    }
+
+    /// The CRC-64-AVRO of its parsing canonical form, by which single-object messages name it.
+    pub(super) fn fingerprint(&self) -> u64 {
+        const EMPTY: u64 = 0xc15d_213a_a4d7_a795;
+        let shift = |crc: u64, _| (crc >> 1) ^ (EMPTY & (crc & 1).wrapping_neg());
+        self.canonical(&self.root, &mut Vec::new()).bytes().fold(EMPTY, |crc, byte| (0..8).fold(crc ^ u64::from(byte), shift))
+    }
+
+    fn canonical(&self, of: &AvroType, seen: &mut Vec<String>) -> String {
+        let name: &str = match &of.kind {
+            Kind::Array(item) => return format!(r#"{{"type":"array","items":{}}}"#, self.canonical(item, seen)),
+            Kind::Map(value) => return format!(r#"{{"type":"map","values":{}}}"#, self.canonical(value, seen)),
+            Kind::Union(all) => return format!("[{}]", all.iter().map(|one| self.canonical(one, seen)).collect::<Vec<_>>().join(",")),
+            Kind::Fixed(name, _) | Kind::Enum(name, _) => name,
+            Kind::Record(at) => &self.records[*at].name,
+            primitive => {
+                let is_it = |(_, kind): &&(&str, Kind)| std::mem::discriminant(kind) == std::mem::discriminant(primitive);
+                return format!("\"{}\"", PRIMITIVES.iter().find(is_it).map_or("", |(name, _)| name));
+            }
+        };
+        if seen.iter().any(|known| known == name) {
+            return format!("\"{name}\"");
+        }
+        seen.push(name.to_owned());
+        let rest = match &of.kind {
+            Kind::Fixed(_, size) => format!(r#""fixed","size":{size}"#),
+            Kind::Enum(_, symbols) => format!(r#""enum","symbols":{}"#, Value::from(symbols.to_vec())),
+            _ => {
+                let fields = of.records().flat_map(|at| &self.records[at].fields);
+                let fields: Vec<String> =
+                    fields.map(|f| format!(r#"{{"name":"{}","type":{}}}"#, f.name, self.canonical(&f.of, seen))).collect();
+                format!(r#""record","fields":[{}]"#, fields.join(","))
+            }
+        };
+        format!(r#"{{"name":"{name}","type":{rest}}}"#)
+    }
 }
 
 #[derive(Default)]
 struct Parser {
-    records: Vec<Option<Record>>,
-    named: BTreeMap<String, Typed>,
+    records: Vec<RecordType>,
+    named: BTreeMap<String, AvroType>,
 }
 
 impl Parser {
-    fn read(&mut self, value: &Value, space: &str, depth: usize) -> Result<Typed> {
-        if depth > MAX_DEPTH {
-            return Err(wrong(format!("it is nested deeper than {MAX_DEPTH} levels")));
-        }
+    fn text(&mut self, text: &[u8]) -> Result<AvroType> {
+        // A primitive type may stand alone.
+        let alone = || text.iter().all(u8::is_ascii_alphanumeric).then(|| Value::from(String::from_utf8_lossy(text)));
+        // The JSON parser limits the nesting.
+        self.read(&serde_json::from_slice(text).or_else(|error| alone().ok_or_else(|| wrong(error)))?, "")
+    }
+
+    fn read(&mut self, value: &Value, space: &str) -> Result<AvroType> {
         match value {
             Value::String(name) => self.by_name(name, space),
             Value::Array(parts) => {
-                let parts = parts.iter().map(|p| self.read(p, space, depth + 1)).collect::<Result<_>>()?;
-                Ok(Typed { kind: Kind::Union(parts), meaning: Meaning::Plain })
-            }
-            Value::Object(map) => {
-                let kind = map.get("type").ok_or_else(|| wrong("a type is missing"))?;
-                let Value::String(kind) = kind else { return self.read(kind, space, depth + 1) };
-                let text = |name: &str| map.get(name).and_then(Value::as_str);
-                let own_space =
-                    text("namespace").or_else(|| text("name").and_then(|n| n.rsplit_once('.')).map(|(s, _)| s)).unwrap_or(space);
-                let full = || text("name").map(|n| full_name(n, own_space)).ok_or_else(|| wrong(format!("a type {kind} has no name")));
-                let plain = |kind| Typed { kind, meaning: Meaning::Plain };
-                let part = |name: &str| map.get(name).ok_or_else(|| wrong(format!("\"{name}\" of a type {kind} is missing")));
-                match kind.as_str() {
-                    "record" | "error" => {
-                        let at = self.records.len();
-                        self.records.push(None);
-                        self.named.insert(full()?, plain(Kind::Record(at)));
-                        let mut fields = Vec::new();
-                        for field in part("fields")?.as_array().ok_or_else(|| wrong("fields are no list"))? {
-                            let name = field.get("name").and_then(Value::as_str).ok_or_else(|| wrong("a field has no name"))?;
-                            let of = field.get("type").ok_or_else(|| wrong(format!("field \"{name}\" has no type")))?;
-                            fields.push((name.to_owned(), self.read(of, own_space, depth + 1)?));
-                        }
-                        self.records[at] = Some(Record { fields });
-                        Ok(plain(Kind::Record(at)))
-                    }
-                    "enum" => {
-                        let symbols =
-                            part("symbols")?.as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect();
-                        self.name(full()?, plain(Kind::Enum(symbols)))
-                    }
-                    "fixed" => {
-                        let size =
-                            part("size")?.as_u64().and_then(|n| usize::try_from(n).ok()).ok_or_else(|| wrong("a size is no number"))?;
-                        self.name(full()?, Typed { kind: Kind::Fixed(size), meaning: meaning(map) })
-                    }
-                    "array" => Ok(plain(Kind::Array(Box::new(self.read(part("items")?, space, depth + 1)?)))),
-                    "map" => Ok(plain(Kind::Map(Box::new(self.read(part("values")?, space, depth + 1)?)))),
-                    other => Ok(Typed { meaning: meaning(map), ..self.by_name(other, space)? }),
+                let parts: Vec<AvroType> = parts.iter().map(|part| self.read(part, space)).collect::<Result<_>>()?;
+                if parts.iter().any(|part| matches!(part.kind, Kind::Union(_))) {
+                    return Err(wrong("a union holds a union"));
                 }
+                Ok(AvroType { kind: Kind::Union(parts), logical: Logical::Plain })
             }
+            Value::Object(attributes) => match attributes.get("type").ok_or_else(|| wrong("a type is missing"))? {
+                Value::String(kind) => self.complex(kind, attributes, space),
+                other => self.read(other, space),
+            },
             other => Err(wrong(format!("{other} is no type"))),
         }
     }
 
-    fn name(&mut self, name: String, typed: Typed) -> Result<Typed> {
-        self.named.insert(name, typed.clone());
-        Ok(typed)
-    }
-
-    fn by_name(&self, name: &str, space: &str) -> Result<Typed> {
-        let kind = match name {
-            "null" => Kind::Null,
-            "boolean" => Kind::Boolean,
-            "int" | "long" => Kind::Integer,
-            "float" => Kind::Float,
-            "double" => Kind::Double,
-            "bytes" => Kind::Bytes,
-            "string" => Kind::Text,
-            _ => {
-                let known = self.named.get(&full_name(name, space)).or_else(|| self.named.get(name));
-                return known.cloned().ok_or_else(|| wrong(format!("type \"{name}\" is not defined")));
+    fn complex(&mut self, kind: &str, attributes: &Map<String, Value>, space: &str) -> Result<AvroType> {
+        let text = |name: &str| attributes.get(name).and_then(Value::as_str);
+        let own_space = text("name").and_then(|name| Some(name.rsplit_once('.')?.0)).or_else(|| text("namespace")).unwrap_or(space);
+        let name = || text("name").map(|name| full_name(name, own_space)).ok_or_else(|| wrong(format!("a type {kind} has no name")));
+        let part = |name: &str| attributes.get(name).ok_or_else(|| wrong(format!("\"{name}\" of a type {kind} is missing")));
+        let typed = |kind: Kind| AvroType { kind, logical: logical(attributes) };
+        let named = match kind {
+            "array" => return Ok(typed(Kind::Array(Box::new(self.read(part("items")?, space)?)))),
+            "map" => return Ok(typed(Kind::Map(Box::new(self.read(part("values")?, space)?)))),
+            "enum" => typed(Kind::Enum(name()?.into(), strings(part("symbols")?).into())),
+            "fixed" => {
+                let size =
+                    part("size")?.as_u64().and_then(|size| usize::try_from(size).ok()).ok_or_else(|| wrong("a size is no number"))?;
+                typed(Kind::Fixed(name()?.into(), size))
+            }
+            "record" | "error" => {
+                self.records.push(RecordType { name: name()?, fields: Vec::new() });
+                typed(Kind::Record(self.records.len() - 1))
+            }
+            other => {
+                let known = self.by_name(other, space)?;
+                return Ok(if logical(attributes) == Logical::Plain { known } else { typed(known.kind) });
             }
         };
-        Ok(Typed { kind, meaning: Meaning::Plain })
+        self.named.insert(name()?, named.clone());
+        if let Kind::Record(at) = named.kind {
+            let fields = part("fields")?.as_array().ok_or_else(|| wrong("fields are no list"))?;
+            self.records[at].fields = fields.iter().map(|field| self.field(field, own_space)).collect::<Result<_>>()?;
+        }
+        Ok(named)
     }
+
+    fn field(&mut self, field: &Value, space: &str) -> Result<AvroField> {
+        let name = field["name"].as_str().ok_or_else(|| wrong("a field has no name"))?;
+        let of = self.read(field.get("type").ok_or_else(|| wrong(format!("field \"{name}\" has no type")))?, space)?;
+        Ok(AvroField {
+            name: name.to_owned(),
+            aliases: strings(&field["aliases"]),
+            of,
+            default: field.get("default").map(Value::to_string),
+        })
+    }
+
+    fn by_name(&self, name: &str, space: &str) -> Result<AvroType> {
+        if let Some((_, kind)) = PRIMITIVES.iter().find(|(known, _)| *known == name) {
+            return Ok(AvroType { kind: kind.clone(), logical: Logical::Plain });
+        }
+        let known = self.named.get(&full_name(name, space)).or_else(|| self.named.get(name));
+        known.cloned().ok_or_else(|| wrong(format!("type \"{name}\" is not defined")))
+    }
+}
+
+fn strings(list: &Value) -> Vec<String> {
+    list.as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect()
 }
 
 fn full_name(name: &str, space: &str) -> String {
     if name.contains('.') || space.is_empty() { name.to_owned() } else { format!("{space}.{name}") }
 }
 
-/// What Avro's logical types and Kafka Connect's names say of a value.
-fn meaning(attributes: &serde_json::Map<String, Value>) -> Meaning {
+/// What Kafka Connect's names and Avro's logical types say of a value.
+fn logical(attributes: &Map<String, Value>) -> Logical {
     let text = |name: &str| attributes.get(name).and_then(Value::as_str).unwrap_or_default();
-    let scale = || {
-        let connect =
-            attributes.get("connect.parameters").and_then(|p| p.get("scale")).and_then(Value::as_str).and_then(|s| s.parse().ok());
-        attributes.get("scale").and_then(Value::as_i64).or(connect).unwrap_or(0) as i32
+    let number = |name: &str, parameter: &str| {
+        let connect = || attributes.get("connect.parameters")?[parameter].as_str()?.parse().ok();
+        attributes.get(name).and_then(Value::as_i64).or_else(connect).and_then(|number| i32::try_from(number).ok()).unwrap_or(0)
     };
-    match Meaning::of_connect(text("connect.name"), scale) {
-        Meaning::Plain => match text("logicalType") {
-            "decimal" => Meaning::Decimal(scale()),
-            "date" => Meaning::Time(Ticks::Days),
-            "time-millis" => Meaning::Clock(Ticks::Millis),
-            "time-micros" => Meaning::Clock(Ticks::Micros),
-            "timestamp-millis" | "local-timestamp-millis" => Meaning::Time(Ticks::Millis),
-            "timestamp-micros" | "local-timestamp-micros" => Meaning::Time(Ticks::Micros),
-            "timestamp-nanos" | "local-timestamp-nanos" => Meaning::Time(Ticks::Nanos),
-            _ => Meaning::Plain,
-        },
+    let decimal =
+        Logical::Decimal { precision: number("precision", "connect.decimal.precision").unsigned_abs(), scale: number("scale", "scale") };
+    match Logical::of_connect(text("connect.name"), decimal) {
+        Logical::Plain if matches!(text("connect.type"), "int8" | "int16") => Logical::SmallInt,
+        Logical::Plain => Logical::of_avro(text("logicalType"), decimal),
         known => known,
     }
 }

@@ -28,6 +28,16 @@ export async function sql(text, { signal, params } = {}) {
   return answer.results;
 }
 
+/** The rows of a query as CSV for a spreadsheet, which shows text such as =1+1 instead of running it. The query can change nothing. */
+export async function csv(text) {
+  const body = JSON.stringify({ sql: text, settings: { default_transaction_read_only: 'on' } });
+  const headers = { 'content-type': 'application/json', accept: 'text/csv; escape_formulas=true' };
+  const response = await fetch('/v1/sql', { method: 'POST', headers, body });
+  if (!response.ok) throw new Failure(parse(await response.text()).error);
+  // Without the byte order mark Excel does not read UTF-8.
+  return new Blob(['\ufeff', await response.blob()], { type: 'text/csv' });
+}
+
 /** The rows of one query as objects. */
 export async function objects(text, params) {
   const [{ columns, rows }] = await sql(text, { params });

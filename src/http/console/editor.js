@@ -1,6 +1,6 @@
 // SQL: run, cancel, explain; what was run before.
 
-import { sql } from './api.js';
+import { csv, sql } from './api.js';
 import { failure, make, table } from './dom.js';
 
 const KEY = 'eddyline.history', KEPT = 100;
@@ -19,6 +19,22 @@ let draft = '';
 export function edit(text) {
   draft = text;
   location.hash = '#/sql';
+}
+
+/** Runs a query again and saves all its rows. */
+function downloadButton(text) {
+  const button = make('button', { type: 'button', id: 'download', onclick: async () => {
+    button.disabled = true;
+    try {
+      const link = make('a', { href: URL.createObjectURL(await csv(text)), download: 'result.csv' });
+      link.click();
+      setTimeout(() => URL.revokeObjectURL(link.href), 60_000);
+    } catch (error) {
+      button.after(failure(error));
+    }
+    button.disabled = false;
+  } }, 'Download CSV');
+  return button;
 }
 
 export function sqlPage(page) {
@@ -44,6 +60,7 @@ export function sqlPage(page) {
         ...(result.notices ?? []).map(notice => make('p', { class: 'soft' }, notice.message)),
         make('p', { class: 'soft' }, result.tag),
       ]);
+      if (!prefix && results.length === 1 && results[0].tag.startsWith('SELECT') && results[0].columns) answers.push(downloadButton(text));
       out.replaceChildren(...answers.filter(Boolean), make('p', { class: 'soft' }, `${Math.round(performance.now() - start)} ms`));
     } catch (error) {
       out.replaceChildren(failure(error));

@@ -5,7 +5,9 @@
 pub mod keyed;
 pub mod multiset;
 pub mod overwrite;
+mod partial;
 
 pub use keyed::Keyed;
 pub use multiset::Multiset;
 pub use overwrite::Overwrite;
+pub use partial::PartialRows;

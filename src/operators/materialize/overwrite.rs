@@ -3,18 +3,22 @@
 //! Rows of one chunk are applied in order, chunks in order of arrival: that is the order of the statements. Every change goes downstream at once as a
 //! consistent -old +new, and the barrier writes what differs from the epoch's start. For that the rows are in memory, or a part of them: then those of a
 //! chunk's other keys are read before it is applied.
+//!
+//! A row from a connector may also be partial or stand for TRUNCATE: see [`action`].
 
+use super::PartialRows;
 use crate::state::arena::RowArena;
 use crate::state::column::NIL;
 use crate::state::keys::KeyTable;
 use crate::state::recent::Recent;
 use crate::state::write::{StateTable, sorted};
 use crate::{OpContext, Operator, StateRequest, StateRows, Step};
-use arrow::array::ArrayRef;
+use arrow::array::{ArrayRef, BooleanArray};
 use arrow::datatypes::DataType;
+use eddyline_protocol::connector::action;
 use eddyline_protocol::{Barrier, BarrierKind, TableDesc};
 use eddyline_types::{Chunk, Error, Result};
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 
 /// Word of a record with the number of the key's row, plus 1; 0: none.
 const ROW: usize = 1;
@@ -27,6 +31,14 @@ const OUTPUT_ROWS: usize = 4096;
 /// Rows read when the shard starts: a table of no more is all in memory.
 const FIRST_ROWS: usize = 1 << 16;
 
+/// How far a TRUNCATE is.
+enum Truncation {
+    /// The rows that are not in memory are read, after this table key.
+    Reading(Option<Vec<u8>>),
+    /// These rows are left.
+    Deleting(Vec<u32>),
+}
+
 /// See the module's documentation.
 pub struct Overwrite {
     table: StateTable,
@@ -35,6 +47,10 @@ pub struct Overwrite {
     key_columns: Vec<usize>,
     /// To be applied when its keys are known.
     input: Option<Chunk>,
+    /// What follows it in its chunk, from a TRUNCATE on.
+    rest: Option<Chunk>,
+    truncation: Option<Truncation>,
+    partial: Option<PartialRows>,
     output: VecDeque<Chunk>,
     /// Keys that lost their row in this epoch.
     vacant: Vec<u32>,
@@ -54,12 +70,86 @@ impl Overwrite {
             table: StateTable::new(desc)?,
             key_columns,
             input: None,
+            rest: None,
+            truncation: None,
+            partial: None,
             output: VecDeque::new(),
             vacant: Vec::new(),
             resident: true,
             barriers: 0,
             loaded: false,
         })
+    }
+
+    /// Lets it take partial rows.
+    pub fn completing(self, partial: Option<PartialRows>) -> Self {
+        Overwrite { partial, ..self }
+    }
+
+    /// Makes the rows up to the first TRUNCATE the input.
+    fn accept(&mut self, chunk: Chunk) {
+        let weights = chunk.weights().filter(|_| self.partial.is_some()).unwrap_or_default();
+        (self.input, self.rest) = match weights.iter().position(|weight| *weight == action::TRUNCATE) {
+            None => (Some(chunk), None),
+            Some(0) => {
+                self.truncation = Some(Truncation::Reading(None));
+                (None, Some(chunk.slice(1, chunk.num_rows() - 1)).filter(|rest| !rest.is_empty()))
+            }
+            Some(at) => (Some(chunk.slice(0, at)), Some(chunk.slice(at, chunk.num_rows() - at))),
+        };
+    }
+
+    /// Does the next piece of a TRUNCATE.
+    fn truncate(&mut self, truncation: Truncation) -> Result<Option<StateRequest>> {
+        match truncation {
+            Truncation::Reading(position) if !self.resident => {
+                self.truncation = Some(Truncation::Reading(position.clone()));
+                return Ok(Some(StateRequest::Read { table: self.table.desc.id, position, limit: FIRST_ROWS }));
+            }
+            Truncation::Reading(_) => {
+                let records = self.keys.words().chunks_exact(self.keys.stride());
+                self.truncation = Some(Truncation::Deleting(records.filter(|r| has_row(r)).map(|r| r[ROW] as u32 - 1).collect()));
+            }
+            Truncation::Deleting(left) if left.is_empty() => {}
+            Truncation::Deleting(mut left) => {
+                let rows = left.split_off(left.len().saturating_sub(OUTPUT_ROWS));
+                let batch = self.table.batch(self.rows.gather_all(&rows)?, rows.len())?;
+                self.apply(&Chunk::new(batch, vec![action::DELETE; rows.len()].into())?)?;
+                self.truncation = Some(Truncation::Deleting(left));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Takes a page of the table for a TRUNCATE. What is known of a key is newer.
+    fn load_unknown(&mut self, page: StateRows) -> Result<()> {
+        let last_key = page.keys.as_ref().and_then(|keys| keys.iter().next_back().flatten());
+        self.truncation = Some(Truncation::Reading(last_key.map(<[u8]>::to_vec)));
+        self.resident = page.last;
+        let slots = self.slots(page.rows.columns(), page.rows.num_rows())?;
+        let unknown: Vec<bool> = slots.iter().map(|slot| self.keys.record_mut(*slot)[STATE] & KNOWN == 0).collect();
+        self.load(&StateRows { rows: arrow::compute::filter_record_batch(&page.rows, &BooleanArray::from(unknown))?, ..page })
+    }
+
+    /// The chunk with its partial rows completed. The rows of its keys are in memory.
+    fn completed(&mut self, chunk: Chunk, cx: &mut OpContext) -> Result<Chunk> {
+        if self.partial.is_none() || !PartialRows::are_in(&chunk) {
+            return Ok(chunk);
+        }
+        let slots = self.slots(chunk.batch().columns(), chunk.num_rows())?;
+        let (mut stored, mut numbers) = (HashMap::new(), Vec::new());
+        for slot in &slots {
+            match self.keys.record_mut(*slot)[ROW] {
+                // If its row is dropped, nothing else would remove the key.
+                0 => self.vacant.push(*slot),
+                row => {
+                    stored.insert(*slot, numbers.len());
+                    numbers.push(row as u32 - 1);
+                }
+            }
+        }
+        let before = self.rows.gather_all(&numbers)?;
+        self.partial.as_mut().map_or(Ok(chunk.clone()), |partial| partial.complete(&chunk, &slots, &stored, &before, cx))
     }
 
     fn key_table(desc: &TableDesc, key_columns: &[usize]) -> Result<KeyTable> {
@@ -176,28 +266,48 @@ impl Overwrite {
     }
 }
 
+fn has_row(record: &[u64]) -> bool {
+    record[ROW] != 0 && record[ROW] != u64::MAX
+}
+
 impl Operator for Overwrite {
     fn push(&mut self, _port: usize, chunk: Chunk, _cx: &mut OpContext) -> Result<()> {
         // A weight of more than 1 is the same row several times: one upsert.
-        self.input = Some(chunk);
+        self.accept(chunk);
         Ok(())
     }
 
-    fn step(&mut self, _cx: &mut OpContext) -> Result<Step> {
+    fn step(&mut self, cx: &mut OpContext) -> Result<Step> {
         if !std::mem::replace(&mut self.loaded, true) {
             return Ok(Step::Need(vec![StateRequest::Read { table: self.table.desc.id, position: None, limit: FIRST_ROWS }]));
         }
-        if let Some(chunk) = self.input.take() {
-            if let Some(request) = self.ask(&chunk)? {
-                self.input = Some(chunk);
-                return Ok(Step::Need(vec![request]));
+        loop {
+            if let Some(chunk) = self.output.pop_front() {
+                return Ok(Step::Emit(chunk));
             }
-            self.apply(&chunk)?;
+            if let Some(chunk) = self.input.take() {
+                if let Some(request) = self.ask(&chunk)? {
+                    self.input = Some(chunk);
+                    return Ok(Step::Need(vec![request]));
+                }
+                let chunk = self.completed(chunk, cx)?;
+                self.apply(&chunk)?;
+            } else if let Some(truncation) = self.truncation.take() {
+                if let Some(request) = self.truncate(truncation)? {
+                    return Ok(Step::Need(vec![request]));
+                }
+            } else if let Some(rest) = self.rest.take() {
+                self.accept(rest);
+            } else {
+                return Ok(Step::Done);
+            }
         }
-        Ok(self.output.pop_front().map_or(Step::Done, Step::Emit))
     }
 
     fn supply(&mut self, rows: StateRows, _cx: &mut OpContext) -> Result<()> {
+        if self.truncation.is_some() {
+            return self.load_unknown(rows);
+        }
         if self.input.is_none() {
             // The rest of a large table is read when it is needed.
             self.resident = rows.last;
@@ -215,7 +325,6 @@ impl Operator for Overwrite {
             return Ok(());
         }
         let room = (self.keys.len() as f64 * bytes as f64 / held as f64) as usize;
-        let has_row = |record: &[u64]| record[ROW] != 0 && record[ROW] != u64::MAX;
         let stride = self.keys.stride();
         let mut recent = Recent::new(self.keys.words().chunks_exact(stride).filter(|r| has_row(r)).map(|r| r[STATE] >> 1), room);
         self.keys.retain(|record| has_row(record) && recent.keeps(record[STATE] >> 1));

@@ -55,6 +55,8 @@ pub mod change {
     pub const BEFORE: i16 = -2;
     /// The new version of a row, right after the old one.
     pub const AFTER: i16 = 2;
+    /// A change that the target has rejected. Delivery marks it so; it is never in the log.
+    pub const SKIPPED: i16 = 0;
 }
 
 impl SinkLog {

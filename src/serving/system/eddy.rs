@@ -101,6 +101,7 @@ fn jobs(origin: Origin) -> Arc<dyn TableProvider> {
     LazyTable::provider(columns, move |rows| {
         let catalog = origin.view.catalog();
         let (figures, domains) = (origin.system.job_figures(), origin.system.domains());
+        let sources = origin.system.sources();
         for job in catalog.jobs.values() {
             let relation = catalog.relations.get(&job.id.into());
             let figure = figures.get(&job.id);
@@ -108,6 +109,7 @@ fn jobs(origin: Origin) -> Arc<dyn TableProvider> {
             let (state, reason) = match (status(&job.status), domain) {
                 // It is to run and does not, or what it does cannot be made durable.
                 (("running", None), Some(d)) if d.phase != "running" => (d.phase.as_str(), d.last_error.as_deref()),
+                (("running", None), _) => ("running", sources.iter().filter(|s| s.job == job.id).find_map(|s| s.outage.as_deref())),
                 (told, _) => told,
             };
             rows.push(&[
@@ -303,6 +305,8 @@ fn sources(origin: Origin) -> Arc<dyn TableProvider> {
         ("position", DataType::Utf8),
         ("end_position", DataType::Utf8),
         ("lag", DataType::Int64),
+        ("status", DataType::Utf8),
+        ("last_error", DataType::Utf8),
     ]);
     LazyTable::provider(columns, move |rows| {
         let (catalog, running) = (origin.view.catalog(), origin.system.sources());
@@ -321,13 +325,16 @@ fn sources(origin: Origin) -> Arc<dyn TableProvider> {
                 let reader = catalog.relations.get(&split.job.into()).map(|r| r.name.clone());
                 let numbers = (split.offset.parse::<u64>().ok(), split.end.as_ref().and_then(|e| e.parse::<u64>().ok()));
                 let lag = if let (Some(at), Some(end)) = numbers { long(end.saturating_sub(at)) } else { ScalarValue::Null };
+                let is_split = !split.split.is_empty();
                 let rest = [
                     ("job", int(split.job.0 as i32)),
                     ("read_by", maybe_text(reader)),
-                    ("split", text(&split.split)),
-                    ("position", text(&split.offset)),
+                    ("split", maybe_text(is_split.then_some(&split.split))),
+                    ("position", maybe_text(is_split.then_some(&split.offset))),
                     ("end_position", maybe_text(split.end.clone())),
                     ("lag", lag),
+                    ("status", text(if split.outage.is_some() { "retrying" } else { "running" })),
+                    ("last_error", maybe_text(split.outage.clone())),
                 ];
                 rows.push(&[head.clone().as_slice(), &rest].concat())?;
             }
@@ -352,7 +359,11 @@ fn sinks(origin: Origin) -> Arc<dyn TableProvider> {
         let (catalog, running) = (origin.view.catalog(), origin.system.sinks());
         for relation in catalog.relations.values().filter(|r| r.kind == RelationKind::Sink) {
             let sink = running.iter().find(|s| s.job == relation.id.into());
-            let status = sink.map(|s| if s.error.is_some() { "retrying" } else { "running" });
+            let status = sink.map(|s| match (s.is_stopped, &s.error) {
+                (true, _) => "stopped",
+                (false, Some(_)) => "retrying",
+                (false, None) => "running",
+            });
             let caught_up = sink.filter(|s| s.caught_up_ms > 0).map_or(ScalarValue::Null, |s| time(s.caught_up_ms));
             rows.push(&[
                 ("id", int(relation.id.0 as i32)),
@@ -620,7 +631,8 @@ impl TableProvider for ErrorsTable {
         let catalog = self.origin.view.catalog();
         let read = |job: &Job| {
             let frontier = before.jobs.get(&JobId(job.id.0)).copied().unwrap_or_default();
-            (job.graph.errors_table, frontier.collected.max(frontier.committed))
+            // A commit may have come between the frontiers and the snapshot.
+            (job.graph.errors_table, frontier.collected.max(frontier.committed).max(snapshot.committed(job.graph.errors_table)))
         };
         let tables = catalog.jobs.values().map(|job| read(job)).collect();
         let part = ErrorsPart { snapshot, tables, limit, schema: errors_schema() };

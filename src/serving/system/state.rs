@@ -103,12 +103,14 @@ pub struct SourceRow {
     pub source: ObjectId,
     /// Who reads it.
     pub job: JobId,
-    /// A partition, a file, ...
+    /// A partition, a file, ... Empty if the reader has an outage and no split yet.
     pub split: String,
     /// After the last row that was read.
     pub offset: String,
     /// Where the offset will be when nothing waits, if it is known.
     pub end: Option<String>,
+    /// Why the reader cannot go on at the moment.
+    pub outage: Option<String>,
 }
 
 /// The delivery of one sink.
@@ -124,6 +126,8 @@ pub struct SinkRow {
     pub caught_up_ms: u64,
     /// Why it does not go on.
     pub error: Option<String>,
+    /// It waits for the user.
+    pub is_stopped: bool,
 }
 
 /// One operator of a shard.

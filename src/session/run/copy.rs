@@ -1,5 +1,6 @@
 //! COPY, and rows that come without SQL (REST ingestion): both end as an INSERT would.
 
+use crate::defaults::column_defaults;
 use crate::outcome::{Notice, Outcome, Tag};
 use crate::prepared::Binder;
 use crate::run::{dml, query};
@@ -8,8 +9,9 @@ use arrow::array::{ArrayRef, AsArray, RecordBatch, RecordBatchOptions, new_null_
 use arrow::datatypes::{Field, Schema};
 use eddyline_connect::Undecoded;
 use eddyline_expr::{CompiledExpr, assignment};
-use eddyline_protocol::ConnectorSpec;
+use eddyline_protocol::{ConnectorSpec, Relation};
 use eddyline_serving::Cancel;
+use eddyline_serving::dml::DmlRows;
 use eddyline_sql::statement::{Bound, CopyIn, CopyOptions, SelectQuery};
 use eddyline_types::{Epoch, Error, Result, SqlState};
 use futures::StreamExt;
@@ -38,6 +40,13 @@ pub(crate) async fn insert_rows(session: &mut Session, into: &CopyIn, rows: &Rec
 pub(crate) async fn copy_in(session: &mut Session, copy: &CopyIn, rows: RecordBatch, cancel: &Cancel) -> Result<(u64, Epoch)> {
     session.transaction.check_alive()?;
     session.check_table_writable(copy.relation, "COPY FROM")?;
+    let (relation, changes) = new_rows(session, copy, rows, cancel).await?;
+    let epoch = dml::insert(session, &relation, changes.changes, cancel).await?;
+    Ok((changes.affected, epoch.unwrap_or_default()))
+}
+
+/// What the rows of a COPY become in their table. Writes nothing.
+pub(crate) async fn new_rows(session: &Session, copy: &CopyIn, rows: RecordBatch, cancel: &Cancel) -> Result<(Arc<Relation>, DmlRows)> {
     let catalog = session.frontend.catalog();
     let relation = catalog
         .relations
@@ -69,8 +78,7 @@ pub(crate) async fn copy_in(session: &mut Session, copy: &CopyIn, rows: RecordBa
         Schema::new(columns.iter().enumerate().map(|(i, c)| Field::new(format!("c{i}"), c.data_type().clone(), true)).collect::<Vec<_>>());
     let full = RecordBatch::try_new_with_options(Arc::new(schema), columns, &options)?;
     let changes = eddyline_serving::dml::from_given(&relation, full, cancel)?;
-    let epoch = dml::insert(session, &relation, changes.changes, cancel).await?;
-    Ok((changes.affected, epoch.unwrap_or_default()))
+    Ok((relation, changes))
 }
 
 /// REPLAY ERRORS: decodes payloads again; those that are rows now are inserted, all or none.
@@ -92,7 +100,8 @@ pub(crate) async fn replay(
             rows.filter_map(|(payload, position)| Some(Undecoded { payload: payload?.to_vec(), position: position.map(str::to_owned) })),
         );
     }
-    let (rows, refused) = cancel.race(eddyline_connect::decode_again(&spec, &messages)).await?;
+    let (rows, refused) =
+        cancel.race(eddyline_connect::decode_again(&spec, &column_defaults(&session.frontend.catalog(), &spec.columns), &messages)).await?;
     let mut notices = Vec::new();
     if let Some(first) = refused.first() {
         notices.push(Notice::notice(format!(
@@ -117,13 +126,19 @@ pub(crate) async fn insert(
     rows: RecordBatch,
     cancel: &Cancel,
 ) -> Result<(u64, Epoch)> {
+    let copy = bind_columns(session, table, columns)?;
+    copy_in(session, &copy, rows, cancel).await
+}
+
+/// What becomes of rows that have these columns of a table.
+pub(crate) fn bind_columns(session: &Session, table: &str, columns: &[String]) -> Result<CopyIn> {
     // COPY binds to exactly what is needed: an expression for each column over those that are given.
     let text = format!("COPY {table} ({}) FROM STDIN", columns.iter().map(|c| quoted(c)).collect::<Vec<_>>().join(", "));
     let parsed = eddyline_sql::parse(&text)?;
     let statement = parsed.into_iter().next().map(Statement::of).ok_or_else(|| Error::internal("COPY was not parsed"))?;
     let bound = Binder::of(session).bind(&statement)?;
     match &*bound {
-        Bound::CopyIn(copy) => copy_in(session, copy, rows, cancel).await,
+        Bound::CopyIn(copy) => Ok(CopyIn::clone(copy)),
         _ => Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{table}\" is not a table"))),
     }
 }

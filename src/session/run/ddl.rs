@@ -2,6 +2,7 @@
 
 use crate::coordinator::Coordinator;
 use crate::outcome::{Notice, Outcome, Tag};
+use crate::run::copy::quoted;
 use crate::run::{dml, jobs, once};
 use crate::session::Session;
 use eddyline_connect::Redactor;
@@ -53,7 +54,7 @@ pub(crate) async fn create_and_wait(session: &mut Session, create: &CreateRelati
         return Ok(Outcome::done(Tag::Plain(tag)).with_notices(notices));
     }
     if let Some(spec) = &relation.spec {
-        check_connector(session, relation.kind, spec, cancel).await?;
+        check_connector(session, relation.kind, spec, true, cancel).await?;
     }
     let shards = session.variables.shards()?;
     let coordinator = session.frontend.coordinator().clone();
@@ -90,7 +91,7 @@ pub(crate) async fn create_and_wait(session: &mut Session, create: &CreateRelati
 
 /// A generator gives rows at once, and who tries one looks at the view right away.
 fn reads_generator(graph: &FragmentGraph) -> bool {
-    graph.fragments.iter().any(|f| matches!(&f.head, Head::Source { spec, .. } if spec.connector == "datagen"))
+    graph.fragments.iter().any(|f| matches!(&f.head, Head::Source { spec, .. } if eddyline_connect::gives_rows_at_once(spec)))
 }
 
 /// Creates; again if a node went away meanwhile that was to run a part of it. Nothing is left of the attempt before.
@@ -147,28 +148,51 @@ pub(crate) async fn drop_relations(session: &mut Session, drop: &DropRelations, 
     Ok(Outcome::done(Tag::Plain(tag)).with_notices(drop.notices.iter().map(Notice::notice)))
 }
 
-/// Whether a connector can be used so: its options are good, and what it connects to is there.
-async fn check_connector(session: &Session, kind: RelationKind, spec: &ConnectorSpec, cancel: &Cancel) -> Result<()> {
+/// Whether a connector can be used so: its options are good and, if it `reaches` out, what it connects to is there.
+async fn check_connector(session: &Session, kind: RelationKind, spec: &ConnectorSpec, reaches: bool, cancel: &Cancel) -> Result<()> {
     let revealed = session.frontend.with_secrets(spec)?;
+    let is_sink = kind == RelationKind::Sink;
     let check = async {
-        if kind == RelationKind::Sink {
-            eddyline_connect::validate_sink(&revealed)?;
-            return eddyline_connect::reach_sink(&revealed).await;
+        if is_sink { eddyline_connect::validate_sink(&revealed) } else { eddyline_connect::validate(&revealed) }?;
+        if !reaches {
+            return Ok(());
         }
-        eddyline_connect::validate(&revealed)?;
         let is_superuser = session.frontend.catalog().is_superuser(session.user());
+        if !is_superuser {
+            eddyline_connect::access::check_own_key(&revealed)?;
+        }
         session.frontend.limits().access.check(&revealed, is_superuser)?;
-        eddyline_connect::reach(&revealed).await
+        if is_sink { eddyline_connect::reach_sink(&revealed).await } else { eddyline_connect::reach(&revealed).await }
     };
     Redactor::new(spec, &revealed).result(cancel.race(check).await)
 }
 
-/// A CREATE statement with the columns that the schema registry knows.
-pub(crate) async fn with_columns(session: &Session, spec: &ConnectorSpec, before: &str, after: &str, cancel: &Cancel) -> Result<String> {
+/// Names and types of the columns that a connector's schema has.
+async fn schema_columns(session: &Session, spec: &ConnectorSpec, cancel: &Cancel) -> Result<Vec<(String, String)>> {
     let revealed = session.frontend.with_secrets(spec)?;
-    let columns = Redactor::new(spec, &revealed).result(cancel.race(eddyline_connect::registered_columns(&revealed)).await)?;
-    let columns: Vec<String> = columns.iter().map(|(name, data_type)| format!("\"{}\" {data_type}", name.replace('"', "\"\""))).collect();
+    Redactor::new(spec, &revealed).result(cancel.race(eddyline_connect::registered_columns(&revealed)).await)
+}
+
+/// A CREATE statement with the columns of its schema.
+pub(crate) async fn with_columns(session: &Session, spec: &ConnectorSpec, before: &str, after: &str, cancel: &Cancel) -> Result<String> {
+    let columns = schema_columns(session, spec, cancel).await?;
+    let columns: Vec<String> = columns.iter().map(|(name, data_type)| format!("{} {data_type}", quoted(name))).collect();
     Ok(format!("{before}{}{after}", columns.join(", ")))
+}
+
+/// REFRESH SCHEMA: adds a column for each field of the newest schema that none reads.
+pub(crate) async fn refresh_schema(session: &mut Session, relation: &Relation, cancel: &Cancel) -> Result<Outcome> {
+    let tag = if relation.kind == RelationKind::Source { "ALTER SOURCE" } else { "ALTER TABLE" };
+    session.check_writable(tag)?;
+    let fields = schema_columns(session, &relation.spec.clone().unwrap_or_default(), cancel).await?;
+    let is_field = |column: &str| fields.iter().any(|(name, _)| name == column);
+    // A column reads the field of its exact name, else one in another case.
+    let is_read =
+        |field: &str| relation.columns.iter().any(|c| c.name == field || !is_field(&c.name) && c.name.eq_ignore_ascii_case(field));
+    let new = fields.iter().filter(|(name, _)| !is_read(name));
+    let new: Vec<String> = new.map(|(name, data_type)| format!("ADD COLUMN {} {data_type}", quoted(name))).collect();
+    let alter = format!("{tag} {}.{} {}", quoted(&relation.schema_name), quoted(&relation.name), new.join(", "));
+    super::in_steps(session, &Vec::from_iter((!new.is_empty()).then_some(alter)), None, tag, cancel).await
 }
 
 /// Secrets, connections, other options for a connector. `lenient`: what is there already, or is not, is no error.
@@ -184,11 +208,12 @@ pub(crate) async fn change_catalog(
         let found = session.frontend.catalog().relations.get(relation).cloned();
         let found = found.ok_or_else(|| Error::user(SqlState::UNDEFINED_TABLE, "the relation was dropped meanwhile"))?;
         let old = found.spec.clone().unwrap_or_default();
-        if let Some(name) = eddyline_connect::fixed_option(&old.options, options) {
+        if let Some(name) = eddyline_connect::fixed_option(&old, options) {
             let message = format!("option \"{name}\" of {} \"{}\" cannot be changed", found.kind.name(), found.name);
             return Err(Error::unsupported(message).with_hint("It says what is read or written: create another one."));
         }
-        check_connector(session, found.kind, &ConnectorSpec { options: options.clone(), ..old }, cancel).await?;
+        let reaches = eddyline_connect::needs_reach(&old.options, options);
+        check_connector(session, found.kind, &ConnectorSpec { options: options.clone(), ..old }, reaches, cancel).await?;
     }
     let done = Outcome::done(Tag::Plain(tag.to_owned()));
     let changed = cancel.race(session.frontend.coordinator().change_catalog(change.clone())).await;

@@ -259,7 +259,7 @@ async fn insert_once(session: &mut Session, relation: &Arc<Relation>, changes: D
 }
 
 /// Adds changes to the open transaction.
-pub(super) fn collect(session: &mut Session, relation: &Arc<Relation>, desc: &TableDesc, changes: &DmlChanges, locks: Held) -> Result<()> {
+pub(crate) fn collect(session: &mut Session, relation: &Arc<Relation>, desc: &TableDesc, changes: &DmlChanges, locks: Held) -> Result<()> {
     let chunks = changes.inserts.iter().chain(&changes.changes);
     let held = session.account.hold(chunks.map(|c| slice_bytes(c.batch())).sum())?;
     session.transaction.collect(relation, desc, changes, locks, held)

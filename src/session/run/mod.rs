@@ -134,6 +134,7 @@ fn is_ddl(bound: &Bound) -> bool {
         bound,
         Bound::InSteps { .. }
             | Bound::FindColumns { .. }
+            | Bound::RefreshSchema(_)
             | Bound::ChangeCatalog { .. }
             | Bound::SetSecret { .. }
             | Bound::SetRole(_)
@@ -163,6 +164,7 @@ pub(crate) fn dispatch<'a>(
                 let bound = Binder::of(session).bind(&statement)?;
                 dispatch(session, &bound, &[], cancel).await
             }
+            Bound::RefreshSchema(relation) => ddl::refresh_schema(session, relation, cancel).await,
             Bound::InSteps { statements, undo, tag } => in_steps(session, statements, undo.as_deref(), tag, cancel).await,
             Bound::SetRole(role) => roles::set(session, role, cancel).await,
             Bound::CreateToken(token) => crate::tokens::create(session, token, cancel).await,

@@ -123,7 +123,7 @@ pub(crate) async fn insert(
 }
 
 /// The table of a table's keys; made if there is none.
-async fn keys_of(frontend: &Frontend, relation: &Relation) -> Result<Arc<Relation>> {
+pub(crate) async fn keys_of(frontend: &Frontend, relation: &Relation) -> Result<Arc<Relation>> {
     let name = format!("of_{}", relation.id);
     if let Some(found) = frontend.catalog().find(SCHEMA, &name) {
         return Ok(found.clone());
@@ -141,15 +141,20 @@ async fn keys_of(frontend: &Frontend, relation: &Relation) -> Result<Arc<Relatio
     Err(Error::unavailable("the table of requests is not there yet").with_hint("Send the request again."))
 }
 
-async fn as_root(frontend: &Frontend, sql: &str) -> Result<()> {
+/// A session of the server itself, whose writes are durable when they are answered.
+pub(crate) fn own_session(frontend: &Frontend) -> Result<Session> {
     let options = SessionOptions {
         protocol: Protocol::Http,
         user: ROOT.into(),
         database: DATABASE.into(),
         peer: "the server itself".into(),
-        settings: vec![],
+        settings: vec![("synchronous_commit".into(), "on".into())],
     };
-    let mut session = frontend.open(options)?;
+    frontend.open(options)
+}
+
+async fn as_root(frontend: &Frontend, sql: &str) -> Result<()> {
+    let mut session = own_session(frontend)?;
     for statement in session.parse(sql)? {
         session.run(&statement).await?;
     }

@@ -11,10 +11,10 @@ use crate::parse::{Objects, RightsTree};
 use crate::statement::{Bound, Dml, DmlKind};
 use datafusion::common::ScalarValue;
 use datafusion::logical_expr::{Expr, LogicalPlan, lit};
+use eddyline_protocol::RelationKind;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::rights::{Later, Object, Right};
 use eddyline_protocol::role::RoleOptions;
-use eddyline_protocol::{ConnectorSpec, RelationKind};
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 use std::sync::Arc;
 
@@ -95,7 +95,6 @@ pub(super) fn check(binder: &Binder<'_>, bound: &Bound) -> Result<()> {
     }
     match bound {
         Bound::CreateRelation(create) => {
-            create.relation.spec.as_ref().filter(|_| !create.exists).map_or(Ok(()), check_files)?;
             // Whether it may be put there was asked when its place was looked up.
             if let Some(subscription) = create.relation.subscription.as_ref().filter(|_| !create.exists) {
                 binder.allow(Right::Select, &Object::Relation(subscription.of))?;
@@ -111,6 +110,7 @@ pub(super) fn check(binder: &Binder<'_>, bound: &Bound) -> Result<()> {
         Bound::ChangeCatalog { change, .. } => check_change(binder, change),
         Bound::Replace(replace) => replace.relations.first().map_or(Ok(()), |old| binder.own_relation(*old)),
         Bound::AlterTable(alter) => check_change(binder, &alter.change),
+        Bound::RefreshSchema(relation) => binder.own_relation(relation.id),
         Bound::SetRole(role) => {
             let only_password = RoleOptions { keeps_password: role.options.keeps_password, ..RoleOptions::default() };
             let is_own_password = role.name == binder.context.user && role.options == only_password;
@@ -155,17 +155,6 @@ pub(super) fn check(binder: &Binder<'_>, bound: &Bound) -> Result<()> {
         | Bound::Discard(_)
         | Bound::Nothing { .. } => Ok(()),
     }
-}
-
-/// Files of the server's machine, and buckets that its own identity opens, are for superusers: others bring their own key.
-fn check_files(spec: &ConnectorSpec) -> Result<()> {
-    let path = spec.options.get("path").map_or("", String::as_str);
-    let options = path.strip_prefix("s3://").and_then(|bucket| bucket.split_once('?')).map_or("", |(_, options)| options);
-    let has = |name: &str| options.split('&').filter_map(|o| o.split_once('=')).any(|(given, value)| given == name && !value.is_empty());
-    if spec.connector != "file" || (has("access_key_id") && has("secret_access_key")) || options.split('&').any(|o| o == "anonymous=true") {
-        return Ok(());
-    }
-    only_superusers("read files with the server's own access")
 }
 
 /// That it is missing is said when it is looked for.

@@ -2,6 +2,7 @@
 
 use super::Cursor;
 use super::create::{ColumnTree, Named, expression, named, parse_column};
+use eddyline_protocol::RelationKind;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, ObjectName};
 use sqlparser::tokenizer::Token;
@@ -9,6 +10,8 @@ use sqlparser::tokenizer::Token;
 /// `ALTER TABLE [IF EXISTS] [ONLY] name action, ...`.
 #[derive(Clone, Debug)]
 pub(crate) struct AlterTree {
+    /// A table or a source.
+    pub kind: RelationKind,
     pub name: ObjectName,
     pub if_exists: bool,
     pub actions: Vec<AlterAction>,
@@ -48,9 +51,8 @@ pub(crate) enum AlterAction {
 
 /// `None`: another statement, or an ALTER TABLE that is not about columns; nothing is then taken.
 pub(super) fn parse_alter(c: &mut Cursor<'_>) -> Result<Option<AlterTree>> {
-    if !c.at_words(&["alter", "table"]) {
-        return Ok(None);
-    }
+    let kinds = [("table", RelationKind::Table), ("source", RelationKind::Source)];
+    let Some((_, kind)) = kinds.into_iter().find(|(word, _)| c.at_words(&["alter", word])) else { return Ok(None) };
     let mut ahead = c.clone();
     let (name, if_exists) = target(&mut ahead)?;
     if !["add", "drop", "rename", "alter"].iter().any(|word| ahead.at_words(&[word])) {
@@ -61,11 +63,13 @@ pub(super) fn parse_alter(c: &mut Cursor<'_>) -> Result<Option<AlterTree>> {
     while c.eat(&Token::Comma) {
         actions.push(action(c)?);
     }
-    Ok(Some(AlterTree { name, if_exists, actions }))
+    Ok(Some(AlterTree { kind, name, if_exists, actions }))
 }
 
 fn target(c: &mut Cursor<'_>) -> Result<(ObjectName, bool)> {
-    c.expect_words(&["alter", "table"])?;
+    if !c.eat_words(&["alter", "source"]) {
+        c.expect_words(&["alter", "table"])?;
+    }
     let if_exists = c.eat_words(&["if", "exists"]);
     c.eat_words(&["only"]);
     Ok((c.object_name()?, if_exists))

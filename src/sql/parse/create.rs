@@ -31,9 +31,11 @@ pub(crate) struct CreateTree {
     pub encode_options: BTreeMap<String, String>,
     /// `CREATE SINK .. FROM relation`.
     pub from: Option<ObjectName>,
+    /// `CREATE SINK .. INTO table [(columns)]`.
+    pub into: Option<(ObjectName, Vec<Named>)>,
     /// `CREATE SINK .. AS query`.
     pub query: Option<(Box<ast::Query>, String)>,
-    /// The statement before and after the place where its columns would be, if it names none and a registry knows them.
+    /// The statement before and after the place where its columns would be, if it names none and a schema has them.
     pub without_columns: Option<(String, String)>,
 }
 
@@ -172,6 +174,7 @@ fn parse_relation(c: &mut Cursor<'_>, kind: RelationKind, temporary: bool) -> Re
         encode: String::new(),
         encode_options: BTreeMap::new(),
         from: None,
+        into: None,
         query: None,
         without_columns: None,
         zone: None,
@@ -208,15 +211,18 @@ fn parse_relation(c: &mut Cursor<'_>, kind: RelationKind, temporary: bool) -> Re
             }
         } else if kind == RelationKind::Sink && c.eat_words(&["from"]) {
             tree.from = Some(c.object_name()?);
-        } else if kind == RelationKind::Sink && c.at_words(&["into"]) {
-            return Err(c.refuse("CREATE SINK INTO"));
+        } else if kind == RelationKind::Sink && c.eat_words(&["into"]) {
+            tree.into = Some((c.object_name()?, if c.at(&Token::LParen) { name_list(c)? } else { Vec::new() }));
         } else if kind == RelationKind::Sink && c.eat_words(&["as"]) {
             tree.query = Some(sink_query(c)?);
         } else if kind == RelationKind::Table && c.at_words(&["as"]) {
             c.eat_words(&["as"]);
             tree.query = Some(parse_query(c)?);
         } else {
-            if has_no_columns && tree.encode_options.contains_key("schema.registry") {
+            if has_no_columns
+                && kind != RelationKind::Sink
+                && ["schema.registry", "schema.location"].iter().any(|name| tree.encode_options.contains_key(*name))
+            {
                 let (start, end) = c.byte_range();
                 let after = &c.text()[columns_at..end];
                 // A star stands for them.

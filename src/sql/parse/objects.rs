@@ -91,6 +91,11 @@ pub(crate) enum ObjectTree {
     Refresh {
         name: ObjectName,
     },
+    /// `ALTER SOURCE | TABLE name REFRESH SCHEMA`.
+    RefreshSchema {
+        kind: RelationKind,
+        name: ObjectName,
+    },
     /// COMMENT ON a relation, or (`None`) a column.
     Comment {
         kind: Option<RelationKind>,
@@ -269,6 +274,12 @@ pub(super) fn parse_object(c: &mut Cursor<'_>) -> Result<Option<Tree>> {
             let changes = BTreeMap::from([("paused".to_owned(), (verb == "pause").then(|| "true".to_owned()))]);
             return Ok(tree(ObjectTree::Configure { kind, name, changes }));
         }
+        if c.at_words(&["alter", what])
+            && kind != RelationKind::Sink
+            && let Some((name, _)) = named_and(c, &["refresh schema"])
+        {
+            return Ok(tree(ObjectTree::RefreshSchema { kind, name }));
+        }
         let sets = c.rest().iter().skip(2).take(6).any(|t| matches!(&t.token, Token::Word(w) if w.value.eq_ignore_ascii_case("set")));
         if c.at_words(&["alter", what]) && sets {
             c.eat_words(&["alter", what]);
@@ -287,7 +298,7 @@ fn named_and<'v>(c: &mut Cursor<'_>, verbs: &[&'v str]) -> Option<(ObjectName, &
     ahead.next();
     ahead.next();
     let name = ahead.object_name().ok()?;
-    let verb = verbs.iter().find(|verb| ahead.eat_words(&[verb]))?;
+    let verb = verbs.iter().find(|verb| ahead.eat_words(&verb.split(' ').collect::<Vec<_>>()))?;
     if !ahead.rest().is_empty() {
         return None;
     }

@@ -28,7 +28,7 @@ impl<'a> Target<'a> {
     /// Reads the options of a sink whose query has columns of these names.
     pub(crate) fn of(spec: &'a ConnectorSpec, names: &'a [String]) -> Result<Self> {
         let option = |name: &str| spec.encode_options.get(name).or_else(|| spec.options.get(name));
-        let mut key = Vec::new();
+        let mut key = spec.key.clone();
         for name in option("primary_key").iter().flat_map(|k| k.split(',')).map(str::trim).filter(|n| !n.is_empty()) {
             let position = names.iter().position(|n| n == name);
             let position = position.ok_or_else(|| {
@@ -47,7 +47,12 @@ impl<'a> Target<'a> {
     }
 
     fn is_blackhole(&self) -> bool {
-        self.spec.connector == "blackhole"
+        self.spec.discards()
+    }
+
+    /// Whether new rows go into a table as INSERT puts them there: the last one of a key stays.
+    fn inserts(&self, tree: &StreamPlan) -> bool {
+        tree.append_only && self.spec.target_table().is_some()
     }
 
     /// Whether rows have to be told apart.
@@ -72,7 +77,7 @@ impl<'a> Target<'a> {
 
     /// Whether the key that the target is told can have several rows at once.
     pub(crate) fn is_ambiguous(&self, tree: &StreamPlan) -> Result<bool> {
-        if self.is_blackhole() || self.is_plain() {
+        if self.is_blackhole() || self.is_plain() || self.inserts(tree) {
             return Ok(false);
         }
         let key = self.message_key(tree)?;
@@ -99,10 +104,17 @@ impl<'a> Target<'a> {
             return Ok(Job { graph: builder.finish(None), columns: Vec::new(), key: Vec::new(), append_only, tree });
         }
         let mode = match (self.spec.format.as_str(), append_only) {
+            _ if self.inserts(tree) => SinkMode::Appends,
             ("upsert", _) => SinkMode::Upserts,
             ("debezium", _) => SinkMode::Pairs,
             (_, true) => SinkMode::Appends,
             (_, false) if self.force_append_only => SinkMode::Puts,
+            (_, false) if self.spec.target_table().is_some() => {
+                let error = Error::user(SqlState::INVALID_PARAMETER_VALUE, "the sink can only append, and rows of this query change");
+                return Err(error.with_hint(
+                    "Give it all columns of the table's PRIMARY KEY, or add force_append_only = 'true' to insert every new version.",
+                ));
+            }
             (_, false) => {
                 let error =
                     Error::user(SqlState::INVALID_PARAMETER_VALUE, "FORMAT PLAIN takes new rows only, and rows of this query change");

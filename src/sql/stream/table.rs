@@ -11,8 +11,10 @@ use arrow::datatypes::{DataType, Field};
 use datafusion::common::DFSchema;
 use datafusion::logical_expr::Expr as Logical;
 use eddyline_expr::errors::from_datafusion;
+use eddyline_protocol::catalog::DEFAULT_SCHEMA;
 use eddyline_protocol::plan::{MaterializeMode, MaterializeNode, Parallelism};
-use eddyline_protocol::{Catalog, FragmentGraph, Head, NodeKind, Relation};
+use eddyline_protocol::role::ROOT;
+use eddyline_protocol::{Catalog, ColumnDef, FragmentGraph, Head, NodeKind, Relation};
 use eddyline_types::{Error, Result, SqlState};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -71,7 +73,7 @@ pub(crate) fn source_plan(relation: &Arc<Relation>, need_key: bool) -> Result<St
                 plain.push(Some(position));
             }
             Some(text) => {
-                let expr = stored_expr(text, &base, column, &catalog)?;
+                let expr = stored_expr(text, &base, column, &catalog, true)?;
                 exprs.push(encode_expr(&expr, &base)?);
                 plain.push(None);
             }
@@ -81,20 +83,30 @@ pub(crate) fn source_plan(relation: &Arc<Relation>, need_key: bool) -> Result<St
     project_plan(source, exprs, plain, fields, need_key)
 }
 
-/// A generating expression, planned without a session.
-fn stored_expr(text: &str, schema: &DFSchema, column: &eddyline_protocol::ColumnDef, catalog: &Catalog) -> Result<Logical> {
+/// The DEFAULT of a column, for rows that a connector reads. `now()` is the time of the call.
+pub fn column_default(catalog: &Catalog, column: &ColumnDef) -> Result<eddyline_protocol::Expr> {
+    let text = column.default.as_deref().unwrap_or("NULL");
+    if text.contains("nextval") {
+        return Err(Error::unsupported("the record has no value, and a DEFAULT from a sequence cannot fill in single values")
+            .with_hint("Give the column a value in every record."));
+    }
+    encode_expr(&stored_expr(text, &DFSchema::empty(), column, catalog, false)?, &DFSchema::empty())
+}
+
+/// A stored expression, planned without a session.
+fn stored_expr(text: &str, schema: &DFSchema, column: &ColumnDef, catalog: &Catalog, streaming: bool) -> Result<Logical> {
     let parsed = crate::parse::parse("SELECT 1")?.pop().ok_or_else(|| Error::internal("an empty query"))?;
     let settings = BTreeMap::new();
     let context = crate::statement::BindContext {
         catalog,
-        search_path: &[],
+        search_path: &[DEFAULT_SCHEMA.to_owned()],
         temporary: "",
-        user: "",
+        user: ROOT,
         database: "",
         settings: &settings,
         system: &NoSystemTables,
     };
-    Binder::new(&parsed, &context, &[], true).standalone(&parse_stored_expr(text)?, schema, Some(column))
+    Binder::new(&parsed, &context, &[], streaming).standalone(&parse_stored_expr(text)?, schema, Some(column))
 }
 
 /// The job of a table: what INSERT sends and what its connector reads, spread by the key, into the table.
@@ -110,7 +122,7 @@ pub(crate) fn plan_table(_binder: &Binder<'_>, relation: &Relation) -> Result<Fr
         builder.push(&mut dml, NodeKind::RowId, stored.clone());
     }
     let mut feeds = vec![builder.close(dml)];
-    if relation.spec.as_ref().is_some_and(|s| s.connector != "webhook") {
+    if relation.spec.as_ref().is_some_and(|s| !s.is_pushed()) {
         let source = source_plan(&Arc::new(relation.clone()), has_row_id)?;
         let open = builder.open(&source)?;
         feeds.push(builder.close(open));

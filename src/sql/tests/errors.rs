@@ -105,7 +105,7 @@ const CASES: &[(&str, &str, &str, &str)] = &[
     ),
     ("VERIFY MATERIALIZED VIEW users", "42809", "\"users\" is not a materialized view", "users"),
     ("CREATE MATERIALIZED VIEW v AS SELECT name FROM users EMIT ON WINDOW CLOSE", "0A000", "EMIT ON WINDOW CLOSE is not supported", "EMIT"),
-    ("CREATE SINK s FROM users WITH (connector = 'fax')", "22023", "connector \"fax\" cannot be a sink", ""),
+    ("CREATE SINK s FROM users WITH (connector = 'table')", "22023", "a sink needs a connector", ""),
     ("CREATE SINK s FROM users WITH (connector = 'kafka')", "22023", "FORMAT PLAIN takes new rows only, and rows of this query change", ""),
     (
         "CREATE SINK s FROM users WITH (connector = 'kafka', primary_key = 'nope') FORMAT UPSERT",

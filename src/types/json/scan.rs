@@ -149,8 +149,12 @@ impl<'a> Scanner<'a> {
         let start = self.at;
         match next {
             Some(b'"') => self.string().and_then(|(raw, escaped)| {
-                // Escapes of values that nobody reads must be right too.
-                if escaped && unescape(raw).is_none() { Err(syntax("invalid escape in a string")) } else { Ok(Value::Text(raw, escaped)) }
+                // Escapes of values that nobody reads must be well-formed too. Whether text can hold them is asked when they are read.
+                if escaped && !are_escapes_well_formed(raw.as_bytes()) {
+                    Err(syntax("invalid escape in a string"))
+                } else {
+                    Ok(Value::Text(raw, escaped))
+                }
             }),
             Some(b'-' | b'0'..=b'9') => self.number(),
             Some(b't') => self.word("true", Value::Boolean(true)),
@@ -247,6 +251,17 @@ fn plain_run(bytes: &[u8], mut at: usize) -> usize {
     }
     let rest = &bytes[at.min(bytes.len())..];
     at + rest.iter().position(|b| matches!(b, b'"' | b'\\' | 0..=0x1f)).unwrap_or(rest.len())
+}
+
+fn are_escapes_well_formed(mut rest: &[u8]) -> bool {
+    while let Some(at) = rest.iter().position(|byte| *byte == b'\\') {
+        rest = match &rest[at + 1..] {
+            [b'"' | b'\\' | b'/' | b'b' | b'f' | b'n' | b'r' | b't', rest @ ..] => rest,
+            [b'u', a, b, c, d, rest @ ..] if [a, b, c, d].iter().all(|digit| digit.is_ascii_hexdigit()) => rest,
+            _ => return false,
+        };
+    }
+    true
 }
 
 /// Escapes to characters; `None` if one is malformed (a lone surrogate too) or stands for NUL, which no text may hold.

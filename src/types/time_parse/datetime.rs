@@ -212,14 +212,16 @@ fn special(text: &str) -> Option<i64> {
     all.into_iter().find(|(name, _)| text.trim().eq_ignore_ascii_case(name)).map(|(_, value)| value)
 }
 
-pub(crate) fn parse_date(data_type: &DataType, text: &str) -> Result<i32> {
+/// Days since the Unix epoch. `data_type` is named in errors.
+pub fn parse_date(data_type: &DataType, text: &str) -> Result<i32> {
     if let Some(special) = special(text) {
         return Ok(special.clamp(i32::MIN.into(), i32::MAX.into()) as i32);
     }
     parse(data_type, text, |fields| i32::try_from(fields.days()?).map_err(|_| Rejection::Range))
 }
 
-pub(crate) fn parse_time(data_type: &DataType, text: &str) -> Result<i64> {
+/// Microseconds since midnight.
+pub fn parse_time(data_type: &DataType, text: &str) -> Result<i64> {
     parse(data_type, text, |fields| {
         fields.micros.ok_or(Rejection::Syntax)?;
         if fields.count > 0 { fields.days().and(fields.time()) } else { fields.time() }
@@ -227,7 +229,7 @@ pub(crate) fn parse_time(data_type: &DataType, text: &str) -> Result<i64> {
 }
 
 /// `zone` applies to a text that names none. Without it the type has no time zone, and that of the text is ignored.
-pub(crate) fn parse_timestamp(data_type: &DataType, text: &str, zone: Option<Zone>) -> Result<i64> {
+pub fn parse_timestamp(data_type: &DataType, text: &str, zone: Option<Zone>) -> Result<i64> {
     if let Some(special) = special(text) {
         return Ok(special);
     }

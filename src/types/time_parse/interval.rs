@@ -5,7 +5,7 @@ use crate::{Error, Result, SqlState};
 use arrow::datatypes::{DataType, IntervalMonthDayNano};
 
 /// Postgres' own style (`1 year -2 mons +3 days -04:05:06.5`), verbose (`@ 1 day ago`), and ISO 8601 with designators (`P1Y2M3DT4H5M6S`).
-pub(crate) fn parse_interval(data_type: &DataType, text: &str) -> Result<IntervalMonthDayNano> {
+pub fn parse_interval(data_type: &DataType, text: &str) -> Result<IntervalMonthDayNano> {
     let wrong = || invalid(data_type, text);
     let mut sum = IntervalSum::default();
     let body = text.trim().trim_start_matches('@').trim_start();

@@ -3,10 +3,21 @@
 mod datetime;
 mod interval;
 
-pub(crate) use datetime::{parse_date, parse_time, parse_timestamp};
-pub(crate) use interval::parse_interval;
+pub use datetime::{parse_date, parse_time, parse_timestamp};
+pub use interval::parse_interval;
 
 use crate::value_text::civil_from_days;
+
+/// 2000-01-01 in microseconds since the Unix epoch. PostgreSQL counts from there.
+pub const POSTGRES_EPOCH: i64 = 10_957 * 86_400_000_000;
+
+/// Rounds to `digits` fractional digits of a second, halves away from `origin`. The infinities stay.
+pub fn round_micros(micros: i64, digits: i32, origin: i64) -> i64 {
+    let unit = 10i64.pow(6 - digits.clamp(0, 6).unsigned_abs());
+    let rest = micros.rem_euclid(unit);
+    let up = rest * 2 > unit || (rest * 2 == unit && micros > origin);
+    if matches!(micros, i64::MIN | i64::MAX) { micros } else { micros.saturating_add(if up { unit - rest } else { -rest }) }
+}
 
 /// The usual name of a unit of time, given any of PostgreSQL's spellings in lower case. Other words are returned as they are.
 pub fn unit(spelling: &str) -> &str {

@@ -1,4 +1,4 @@
-//! ALTER TABLE: a table with other columns.
+//! ALTER TABLE and ALTER SOURCE: a relation with other columns.
 //!
 //! New columns come last in storage, dropped ones stay there without a name, so what is stored and what runs over the table keep their places. Views know the
 //! columns by the names, and as many of them, as when they were created ([`ColumnDef::name_for`]). What has to be done to rows is done by statements that follow.
@@ -13,7 +13,7 @@ use crate::stream::table::{check_generated, plan_table};
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::plan::EdgeFrom;
 use eddyline_protocol::rights::Object;
-use eddyline_protocol::{ColumnDef, Edge, Head, Relation, RelationKind};
+use eddyline_protocol::{ColumnDef, ConnectorSpec, Edge, Head, Relation, RelationKind};
 use eddyline_types::{Error, ObjectId, Result, SqlState, sql_types};
 use sqlparser::ast::{self, Ident, VisitorMut};
 use std::ops::ControlFlow;
@@ -30,12 +30,19 @@ pub(crate) fn bind_alter(binder: &Binder<'_>, tree: &AlterTree) -> Result<Bound>
         found => found?,
     };
     binder.own(&Object::Relation(old.id))?;
+    if tree.kind == RelationKind::Source {
+        return bind_source(binder, tree, &old);
+    }
     if old.kind != RelationKind::Table {
         return Err(Error::user(
             SqlState::WRONG_OBJECT_TYPE,
             format!("the columns of {} \"{}\" cannot be altered", old.kind.name(), old.name),
         )
-        .with_hint("Drop it, and create it anew."));
+        .with_hint(if old.kind == RelationKind::Source {
+            "Use ALTER SOURCE ... ADD COLUMN."
+        } else {
+            "Drop it, and create it anew."
+        }));
     }
     let (table, new) = (format!("{}.{}", quoted(&old.schema_name), quoted(&old.name)), Relation::clone(&old));
     let mut altering = Altering {
@@ -51,6 +58,54 @@ pub(crate) fn bind_alter(binder: &Binder<'_>, tree: &AlterTree) -> Result<Bound>
     };
     tree.actions.iter().try_for_each(|action| altering.apply(action))?;
     altering.finish()
+}
+
+/// A source only gets new columns. Jobs that read it already keep the columns that they were planned with.
+fn bind_source(binder: &Binder<'_>, tree: &AlterTree, old: &Relation) -> Result<Bound> {
+    if old.kind != RelationKind::Source {
+        return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" is not a source", old.name)));
+    }
+    let mut new = old.clone();
+    for action in &tree.actions {
+        let AlterAction::Add { column, if_not_exists } = action else {
+            return Err(Error::unsupported("dropping, renaming or changing a column of a source is not supported")
+                .with_hint("Create another source, or a view."));
+        };
+        let at = |e: Error| e.with_position(column.name.position);
+        if is_new_column(&new, &column.name.name, *if_not_exists).map_err(at)? {
+            create::check_not_numbered(column)?;
+            new.columns.push(ColumnDef { history: vec![(NOW, None)], ..create::column(binder, column).map_err(at)? });
+        }
+    }
+    if new.columns == old.columns {
+        return Ok(Bound::Nothing { tag: "ALTER SOURCE" });
+    }
+    finish_relation(binder, &mut new)?;
+    let change = CatalogChange::AlterTable { relation: Box::new(new), graph: None, from: old.columns.clone() };
+    Ok(Bound::ChangeCatalog { change: Box::new(change), tag: "ALTER SOURCE", lenient: false })
+}
+
+/// Whether a column is to be added.
+fn is_new_column(relation: &Relation, name: &str, if_not_exists: bool) -> Result<bool> {
+    if relation.columns.iter().any(|c| c.name == name && !c.hidden) {
+        let message = format!("column \"{name}\" of relation \"{}\" already exists", relation.name);
+        return if if_not_exists { Ok(false) } else { Err(Error::user(SqlState::DUPLICATE_COLUMN, message)) };
+    }
+    if relation.columns.len() >= create::MAX_COLUMNS {
+        let message = format!("tables can have at most {} columns, dropped ones included", create::MAX_COLUMNS);
+        return Err(Error::user(SqlState::LIMIT_EXCEEDED, message));
+    }
+    Ok(true)
+}
+
+/// Checks the new columns, and brings the connector and the definition in line with them.
+fn finish_relation(binder: &Binder<'_>, new: &mut Relation) -> Result<()> {
+    let read = create::read_columns(new);
+    new.spec.iter_mut().for_each(|spec| spec.columns.clone_from(&read));
+    super::user_types::check_enum_columns(binder, new)?;
+    check_generated(binder, new)?;
+    new.definition = format!("{};\n{}", new.definition, super::secrets::definition(new.kind, &binder.parsed.text));
+    Ok(())
 }
 
 struct Altering<'a, 'b> {
@@ -114,15 +169,10 @@ impl Altering<'_, '_> {
 
     fn add(&mut self, tree: &ColumnTree, if_not_exists: bool) -> Result<()> {
         let name = &tree.name.name;
-        if self.has(name) {
-            let message = format!("column \"{name}\" of relation \"{}\" already exists", self.new.name);
-            return if if_not_exists { Ok(()) } else { Err(Error::user(SqlState::DUPLICATE_COLUMN, message)) };
+        if !is_new_column(&self.new, name, if_not_exists)? {
+            return Ok(());
         }
         let mut column = create::column(self.binder, tree)?;
-        if self.new.columns.len() >= create::MAX_COLUMNS {
-            let message = format!("tables can have at most {} columns, dropped ones included", create::MAX_COLUMNS);
-            return Err(Error::user(SqlState::LIMIT_EXCEEDED, message));
-        }
         let (table, quoted_name) = (self.table.clone(), quoted(name));
         (column.nullable, column.required) = (true, !column.nullable);
         column.history = vec![(NOW, None)];
@@ -154,9 +204,6 @@ impl Altering<'_, '_> {
             self.then.push(format!("UPDATE {table} SET {quoted_name} = DEFAULT WHERE {quoted_name} IS NULL"));
         }
         self.undo.push(format!("DROP COLUMN {quoted_name}"));
-        if let Some(spec) = self.new.spec.as_mut().filter(|_| column.generated.is_none()) {
-            spec.columns.push(column.clone());
-        }
         self.new.columns.push(column);
         Ok(())
     }
@@ -211,6 +258,11 @@ impl Altering<'_, '_> {
             let planner = Binder::new(self.binder.parsed, &context, &[], false);
             reader.function.as_ref().is_some_and(|f| !functions::works(&planner, f))
                 || runs_over(reader)
+                || reader
+                    .spec
+                    .as_ref()
+                    .and_then(ConnectorSpec::target_table)
+                    .is_some_and(|(id, to)| id == self.new.id && to.contains(&position))
                 || (reader.query.is_some() && Binder::new(self.binder.parsed, &context, &[], true).infer(|b| b.view(reader)).is_err())
         };
         known.dependents(self.new.id).filter(|r| r.index.is_none()).filter(needs).cloned().collect()
@@ -346,13 +398,11 @@ impl Altering<'_, '_> {
         if self.new.columns == self.old.columns && self.nulls.is_empty() {
             return Ok(Bound::Nothing { tag: TAG });
         }
-        super::user_types::check_enum_columns(self.binder, &self.new)?;
-        check_generated(self.binder, &self.new)?;
+        finish_relation(self.binder, &mut self.new)?;
         // What runs knows types and what may be NULL, not names.
         let stored = |r: &Relation| r.columns.iter().map(|c| (c.data_type.clone(), c.nullable)).collect::<Vec<_>>();
-        let graph = if stored(&self.new) == stored(self.old) { None } else { Some(Box::new(plan_table(self.binder, &self.new)?)) };
-        self.new.definition =
-            format!("{};\n{}", self.old.definition, super::secrets::definition(RelationKind::Table, &self.binder.parsed.text));
+        let is_same = stored(&self.new) == stored(self.old) && self.new.spec == self.old.spec;
+        let graph = if is_same { None } else { Some(Box::new(plan_table(self.binder, &self.new)?)) };
         for name in &self.nulls {
             let query = format!("SELECT 1 FROM {} WHERE {} IS NULL LIMIT 1", self.table, quoted(name));
             checks.push((query, Some(contains_nulls(&self.new.name, name))));

@@ -1,5 +1,6 @@
 //! CREATE SOURCE, TABLE, VIEW, MATERIALIZED VIEW, SINK.
 
+use super::sinks::sink_planned;
 use super::temporary::is_temporary;
 use super::{objects, sequences};
 use crate::bind::names::{Qualified, SYSTEM_SCHEMAS};
@@ -17,9 +18,6 @@ use std::sync::Arc;
 
 /// Columns that a relation may have.
 pub(crate) const MAX_COLUMNS: usize = 1600;
-
-/// Connectors of sinks; what they need is checked by whoever opens them.
-const SINKS: [&str; 3] = ["blackhole", "http", "kafka"];
 
 /// Where a new relation goes, or the one that is there already.
 enum Place {
@@ -123,9 +121,7 @@ pub(crate) fn bind_relation(binder: &Binder<'_>, tree: &CreateTree) -> Result<Bo
         Place::Free(place) => place,
     };
     if let Some((before, after)) = &tree.without_columns {
-        let options = objects::with_connection(binder, &tree.options)?;
-        let (encode, encode_options) = (tree.encode.clone(), tree.encode_options.clone());
-        let spec = ConnectorSpec { options, encode, encode_options, ..ConnectorSpec::default() };
+        let spec = connector(binder, tree)?.ok_or_else(no_connector)?;
         return Ok(Bound::FindColumns { spec: Box::new(spec), before: before.clone(), after: after.clone() });
     }
     let relation = binder.new_relation(place, tree.kind);
@@ -142,11 +138,7 @@ fn bind_source(binder: &Binder<'_>, tree: &CreateTree, mut relation: Relation) -
             .with_hint("Use CREATE TABLE with the same connector; then a new row replaces an older one with its key.")
             .with_position(key.position));
     }
-    if let Some(column) = tree.columns.iter().find(|c| c.numbered.is_some()) {
-        return Err(
-            Error::unsupported("a source has no numbers of its own: its connector gives all values").with_position(column.name.position)
-        );
-    }
+    tree.columns.iter().try_for_each(check_not_numbered)?;
     relation.columns = columns(binder, tree)?;
     if relation.columns.is_empty() {
         return Err(Error::user(SqlState::INVALID_TABLE_DEFINITION, format!("source \"{}\" needs columns", relation.name)));
@@ -155,7 +147,7 @@ fn bind_source(binder: &Binder<'_>, tree: &CreateTree, mut relation: Relation) -
         Error::user(SqlState::INVALID_PARAMETER_VALUE, "a source needs a connector")
             .with_hint("Add WITH (connector = 'datagen' | 'nexmark' | 'file', ...), or use CREATE TABLE.")
     })?);
-    if relation.spec.as_ref().is_some_and(|s| s.connector == "webhook") {
+    if relation.spec.as_ref().is_some_and(ConnectorSpec::is_pushed) {
         return Err(
             Error::user(SqlState::WRONG_OBJECT_TYPE, "a source keeps no rows, and webhooks come once").with_hint("Use CREATE TABLE.")
         );
@@ -241,51 +233,8 @@ fn bind_sink(binder: &Binder<'_>, tree: &CreateTree, mut relation: Relation) -> 
     Ok(created(relation, Some(stream.graph), tree.if_not_exists, stream.notices))
 }
 
-fn sink_planned(binder: &Binder<'_>, tree: &CreateTree, relation: &mut Relation) -> Result<Planned> {
-    let options = objects::with_connection(binder, &tree.options)?;
-    let connector = options.get("connector").cloned().ok_or_else(|| {
-        Error::user(SqlState::INVALID_PARAMETER_VALUE, "a sink needs a connector")
-            .with_hint("Add WITH (connector = 'kafka' | 'blackhole', ...).")
-    })?;
-    if !SINKS.contains(&connector.as_str()) {
-        return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("connector \"{connector}\" cannot be a sink"))
-            .with_hint(format!("Known connectors of sinks: {}.", SINKS.join(", "))));
-    }
-    let planned = match (&tree.from, &tree.query) {
-        (Some(from), None) => {
-            binder.relation(from)?;
-            let text = format!("SELECT * FROM {from}");
-            relation.query = Some(text.clone());
-            let parsed = crate::parse::parse(&text)?.pop().ok_or_else(|| Error::internal("an empty query"))?;
-            match &parsed.tree {
-                crate::parse::Tree::Sql(s) => match s.as_ref() {
-                    sqlparser::ast::Statement::Query(query) => view_query(binder, query)?,
-                    _ => return Err(Error::internal("a query was expected")),
-                },
-                _ => return Err(Error::internal("a query was expected")),
-            }
-        }
-        (None, Some((query, text))) => {
-            relation.query = Some(text.clone());
-            view_query(binder, query)?
-        }
-        _ => return Err(Error::user(SqlState::SYNTAX_ERROR, "CREATE SINK needs FROM relation or AS query")),
-    };
-    relation.columns = query_columns(&planned);
-    relation.spec = Some(ConnectorSpec {
-        connector,
-        options,
-        format: tree.format.clone(),
-        encode: tree.encode.clone(),
-        encode_options: tree.encode_options.clone(),
-        columns: relation.columns.clone(),
-        key: Vec::new(),
-    });
-    Ok(planned)
-}
-
 /// The columns of a query's result.
-fn query_columns(planned: &Planned) -> Vec<ColumnDef> {
+pub(super) fn query_columns(planned: &Planned) -> Vec<ColumnDef> {
     let column = |(f, of): (&Arc<Field>, &ColumnDef)| ColumnDef {
         name: f.name().clone(),
         data_type: f.data_type().clone(),
@@ -296,7 +245,7 @@ fn query_columns(planned: &Planned) -> Vec<ColumnDef> {
 }
 
 /// Plans the query of a view or sink.
-fn view_query(binder: &Binder<'_>, query: &Query) -> Result<Planned> {
+pub(super) fn view_query(binder: &Binder<'_>, query: &Query) -> Result<Planned> {
     let zone = binder.parsed.tree.zone_option().map_or(Ok(binder.zone.clone()), super::zones::label)?;
     let inner = Binder { zone, ..Binder::new(binder.parsed, &binder.context, &[], true) };
     let planned = inner.plan_query(query)?;
@@ -422,38 +371,52 @@ pub(crate) fn column(binder: &Binder<'_>, tree: &ColumnTree) -> Result<ColumnDef
     Ok(column)
 }
 
-/// The connector of a source or table; `None`: a table without one.
-fn spec(binder: &Binder<'_>, tree: &CreateTree, relation: &Relation) -> Result<Option<ConnectorSpec>> {
+/// A source gets all values from its connector.
+pub(super) fn check_not_numbered(column: &ColumnTree) -> Result<()> {
+    match column.numbered {
+        Some(_) => {
+            Err(Error::unsupported("a source has no numbers of its own: its connector gives all values")
+                .with_position(column.name.position))
+        }
+        None => Ok(()),
+    }
+}
+
+/// The columns that a connector fills.
+pub(super) fn read_columns(relation: &Relation) -> Vec<ColumnDef> {
+    relation.columns.iter().filter(|c| !c.hidden && c.generated.is_none()).cloned().collect()
+}
+
+fn no_connector() -> Error {
+    Error::user(SqlState::INVALID_PARAMETER_VALUE, "FORMAT without a connector").with_hint("Add WITH (connector = '...').")
+}
+
+/// What a statement says of its connector, which has no columns yet; `None`: it names none.
+fn connector(binder: &Binder<'_>, tree: &CreateTree) -> Result<Option<ConnectorSpec>> {
     let options = objects::with_connection(binder, &tree.options)?;
     objects::check_secrets(binder, &tree.encode_options)?;
-    let Some(connector) = options.get("connector") else {
-        if !tree.format.is_empty() {
-            return Err(
-                Error::user(SqlState::INVALID_PARAMETER_VALUE, "FORMAT without a connector").with_hint("Add WITH (connector = '...').")
-            );
-        }
-        return Ok(None);
+    let Some(connector) = options.get("connector").map(|name| name.to_lowercase()) else {
+        return if tree.format.is_empty() { Ok(None) } else { Err(no_connector()) };
     };
-    let columns: Vec<ColumnDef> = relation.columns.iter().filter(|c| !c.hidden && c.generated.is_none()).cloned().collect();
     let format = if tree.format.is_empty() { "plain".to_string() } else { tree.format.clone() };
+    let (encode, encode_options) = (tree.encode.clone(), tree.encode_options.clone());
+    Ok(Some(ConnectorSpec { connector, options, format, encode, encode_options, ..ConnectorSpec::default() }))
+}
+
+/// The connector of a source or table; `None`: a table without one.
+fn spec(binder: &Binder<'_>, tree: &CreateTree, relation: &Relation) -> Result<Option<ConnectorSpec>> {
+    let Some(spec) = connector(binder, tree)? else { return Ok(None) };
+    let columns = read_columns(relation);
     let place = |k: &usize| columns.iter().position(|c| c.name == relation.columns[*k].name);
     let key: Option<Vec<usize>> = relation.key.iter().map(place).collect();
     let key = key.unwrap_or_default();
-    if format != "plain" && key.is_empty() {
+    if spec.format != "plain" && key.is_empty() {
         let message =
-            format!("FORMAT {} changes rows and needs a table with a PRIMARY KEY of columns that are read", format.to_uppercase());
+            format!("FORMAT {} changes rows and needs a table with a PRIMARY KEY of columns that are read", spec.format.to_uppercase());
         return Err(Error::user(SqlState::INVALID_TABLE_DEFINITION, message)
             .with_hint("Use CREATE TABLE name (..., PRIMARY KEY (column)) WITH (...)."));
     }
-    Ok(Some(ConnectorSpec {
-        connector: connector.to_lowercase(),
-        options,
-        format,
-        encode: tree.encode.clone(),
-        encode_options: tree.encode_options.clone(),
-        columns,
-        key,
-    }))
+    Ok(Some(ConnectorSpec { columns, key, ..spec }))
 }
 
 pub(crate) fn is_key_type(data_type: &DataType) -> bool {

@@ -13,6 +13,7 @@ pub(super) mod replace;
 pub(super) mod roles;
 pub(super) mod secrets;
 pub(super) mod sequences;
+mod sinks;
 pub(super) mod steps;
 pub(super) mod temporary;
 pub(super) mod user_types;

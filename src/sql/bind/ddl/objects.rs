@@ -6,7 +6,7 @@ use crate::parse::ObjectTree;
 use crate::statement::Bound;
 use eddyline_protocol::catalog::{CatalogChange, Connection, secret_name};
 use eddyline_protocol::rights::{Object, Right};
-use eddyline_protocol::{ConnectorSpec, RelationKind};
+use eddyline_protocol::{ConnectorSpec, Relation, RelationKind};
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::ObjectName;
 use std::collections::BTreeMap;
@@ -37,6 +37,11 @@ pub(crate) fn bind_object(binder: &Binder<'_>, tree: &ObjectTree) -> Result<Boun
             view if view.kind == RelationKind::MaterializedView => Ok(Bound::Nothing { tag: "REFRESH MATERIALIZED VIEW" }),
             other => Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" is not a materialized view", other.name))),
         },
+        ObjectTree::RefreshSchema { kind, name } => {
+            let relation = binder.relation(name)?;
+            connector_of(&relation, *kind)?;
+            Ok(Bound::RefreshSchema(Box::new(Relation::clone(&relation))))
+        }
         ObjectTree::Role(tree) => super::roles::bind_role(binder, tree),
         ObjectTree::Rights(tree) => crate::bind::rights::bind_rights(binder, tree),
         ObjectTree::CreateSubscription(tree) => crate::bind::utility::feed::bind_subscription(binder, tree),
@@ -66,14 +71,20 @@ fn set_parallelism(binder: &Binder<'_>, name: &ObjectName, shards: u32, if_exist
     Ok(Bound::ChangeCatalog { change: Box::new(change), tag: TAG, lenient: false })
 }
 
-fn configure(binder: &Binder<'_>, kind: RelationKind, name: &ObjectName, changes: &BTreeMap<String, Option<String>>) -> Result<Bound> {
-    let relation = binder.relation(name)?;
+/// The connector of a relation that a statement calls one of this kind.
+fn connector_of(relation: &Relation, kind: RelationKind) -> Result<&ConnectorSpec> {
     if relation.kind != kind {
         return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" is not a {}", relation.name, kind.name())));
     }
-    let Some(spec) = &relation.spec else {
-        return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("{} \"{}\" has no connector", kind.name(), relation.name)));
-    };
+    relation
+        .spec
+        .as_ref()
+        .ok_or_else(|| Error::user(SqlState::WRONG_OBJECT_TYPE, format!("{} \"{}\" has no connector", kind.name(), relation.name)))
+}
+
+fn configure(binder: &Binder<'_>, kind: RelationKind, name: &ObjectName, changes: &BTreeMap<String, Option<String>>) -> Result<Bound> {
+    let relation = binder.relation(name)?;
+    let spec = connector_of(&relation, kind)?;
     let mut options = spec.options.clone();
     for (name, value) in changes {
         match value {

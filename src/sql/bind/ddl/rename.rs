@@ -58,18 +58,18 @@ fn reading(reader: &Arc<Relation>, old: &Relation, new: &str) -> Result<(eddylin
         let table = Relation { name: new.to_owned(), ..old.clone() };
         return Ok((reader.id, None, super::index::definition(reader, of, &table)));
     }
-    let Some(query) = &reader.query else {
-        // CREATE SINK .. FROM name.
-        let parsed = parse(&reader.definition)?;
-        let from = parsed.first().and_then(|p| match &p.tree {
-            Tree::Create(tree) => Some((p, tree.from.as_ref()?.0.last()?.as_ident()?.clone())),
-            _ => None,
-        });
-        let definition = match from {
-            Some((p, ident)) => replaced(&reader.definition, &p.positions, vec![Place { ident, needs_alias: false }], new),
-            None => reader.definition.clone(),
-        };
-        return Ok((reader.id, None, definition));
+    let parsed = parse(&reader.definition)?;
+    let sink = parsed.first().and_then(|p| if let Tree::Create(tree) = &p.tree { Some((p, tree)) } else { None });
+    // CREATE SINK .. FROM name, or INTO name.
+    let named = |name: Option<&ObjectName>| {
+        let place = Place { ident: name?.0.last()?.as_ident()?.clone(), needs_alias: false };
+        Some(replaced(&reader.definition, &sink?.0.positions, vec![place], new))
+    };
+    let is_target = reader.target_table() == Some(old.id);
+    let definition =
+        named(sink.and_then(|(_, tree)| if is_target { tree.into.as_ref().map(|(name, _)| name) } else { tree.from.as_ref() }));
+    let Some(query) = reader.query.as_ref().filter(|_| !is_target) else {
+        return Ok((reader.id, reader.query.clone(), definition.unwrap_or_else(|| reader.definition.clone())));
     };
     let parsed = parse(query)?;
     let statement = parsed.first().ok_or_else(|| Error::internal("a view without a query"))?;
@@ -80,7 +80,7 @@ fn reading(reader: &Arc<Relation>, old: &Relation, new: &str) -> Result<(eddylin
         return Err(Error::unsupported(message).with_hint("Create it again under the new name."));
     }
     let again = replaced(query, &statement.positions, found.places, new);
-    let definition = reader.definition.replacen(query.as_str(), &again, 1);
+    let definition = definition.unwrap_or_else(|| reader.definition.replacen(query.as_str(), &again, 1));
     Ok((reader.id, Some(again), definition))
 }
 

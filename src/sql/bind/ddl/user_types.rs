@@ -105,14 +105,12 @@ pub(super) fn check_unused(binder: &Binder<'_>, dropped: &[Arc<Relation>]) -> Re
     Ok(())
 }
 
-/// Connectors do not check labels, and the plan of a generated column would not learn of new ones.
+/// The plan of a generated column would not learn of new ones.
 pub(crate) fn check_enum_columns(binder: &Binder<'_>, relation: &Relation) -> Result<()> {
     let has_enum = |column: &ColumnDef| column.declared.as_ref().is_some_and(|declared| declared.has_enum());
     if !relation.columns.iter().any(has_enum) {
         return Ok(());
     }
-    refuse(&[(relation.spec.is_some(), "an enum column with a connector")])
-        .map_err(|e| e.with_hint("Read it as text, and cast it in a view."))?;
     let schema = datafusion::common::DFSchema::try_from(relation.schema()).map_err(|e| binder.failure(e))?;
     for text in relation.columns.iter().filter_map(|column| column.generated.as_ref()) {
         let expr = binder.standalone(&crate::bind::parse_stored_expr(text)?, &schema, None)?;

@@ -1,22 +1,39 @@
-//! CSV: finds records and fields, matches the header with the columns, decodes rows.
+//! CSV: finds records and fields, and decodes rows.
 //!
 //! A quote opens a quoted field only as a field's first character; inside, a doubled quote is one quote and line breaks are
-//! data. A record ends with LF or CR LF. After a malformed record reading goes on at the next line, so one stray quote
-//! costs at most its own line.
+//! data. After a malformed record reading goes on at the next line, so one stray quote costs at most its own line.
+//!
+//! Reading order: this file, `header` (how a file starts), `write`.
 
-use crate::columns::Column;
-use eddyline_protocol::ColumnDef;
+mod header;
+mod write;
+
+pub use header::{CsvOptions, CsvStart};
+pub use write::CsvWriter;
+
+use crate::convert::{Binding, Problem, Row, of_record};
 use eddyline_types::{Error, Result, SqlState};
+
+/// Delimiters that are tried where none is given.
+const DELIMITERS: [u8; 4] = *b",;\t|";
 
 /// How the text is written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CsvFormat {
-    /// The first record names the columns.
-    pub header: bool,
+    /// Between fields.
     pub delimiter: u8,
+    /// Around fields.
     pub quote: u8,
     /// An unquoted field of this text is NULL.
     pub null: Vec<u8>,
+    /// Ends a record: LF, which CR may precede, or CR.
+    pub newline: u8,
+}
+
+impl Default for CsvFormat {
+    fn default() -> Self {
+        CsvFormat { delimiter: b',', quote: b'"', null: Vec::new(), newline: b'\n' }
+    }
 }
 
 /// A field of the record that was split last: a range of the buffer, without its quotes.
@@ -43,36 +60,37 @@ pub enum Split {
 pub struct CsvDecoder {
     format: CsvFormat,
     fields: Vec<Field>,
-    /// For each column of the relation: the position of its field, if the file has it.
-    mapping: Vec<Option<usize>>,
+    /// Columns with the positions of their fields.
+    mapping: Vec<(usize, usize)>,
+    header: Vec<String>,
     /// Fields that a record must have.
     width: usize,
     unescaped: Vec<u8>,
 }
 
 impl CsvDecoder {
-    /// A decoder that takes the fields in the order of the columns, until a header says otherwise.
-    pub fn new(format: CsvFormat, columns: &[ColumnDef]) -> Self {
-        let width = columns.len();
-        CsvDecoder { format, fields: vec![], mapping: (0..width).map(Some).collect(), width, unescaped: vec![] }
+    /// A decoder that takes the fields in the order of the named columns, until a header says otherwise.
+    pub fn new(format: CsvFormat, columns: &[Option<String>]) -> Self {
+        let mapping: Vec<(usize, usize)> = (0..columns.len()).filter(|at| columns[*at].is_some()).zip(0..).collect();
+        CsvDecoder { format, fields: vec![], width: mapping.len(), mapping, header: vec![], unescaped: vec![] }
     }
 
-    /// Whether the first record is a header.
-    pub fn has_header(&self) -> bool {
-        self.format.header
+    /// The byte that ends a line.
+    pub fn newline(&self) -> u8 {
+        self.format.newline
     }
 
     /// Finds the record at the start of `text`. `last`: nothing follows, so the text's end is the record's end.
     pub fn split(&mut self, text: &[u8], last: bool) -> Split {
-        let CsvFormat { delimiter, quote, .. } = self.format;
+        let CsvFormat { delimiter, quote, newline, .. } = self.format;
         self.fields.clear();
         let (mut i, mut lines) = (0, 0);
         loop {
             let quoted = text.get(i) == Some(&quote);
             let mut field = Field { start: i, end: i, quoted, escaped: false };
             if quoted {
-                match quoted_end(text, i, quote, &mut lines) {
-                    None => return if last { malformed(text, "unterminated quoted field") } else { Split::Incomplete },
+                match quoted_end(text, i, quote, newline, &mut lines) {
+                    None => return if last { malformed(text, newline, "unterminated quoted field") } else { Split::Incomplete },
                     Some((end, escaped)) => {
                         (field.start, field.end, field.escaped) = (i + 1, end, escaped);
                         i = end + 1;
@@ -81,7 +99,7 @@ impl CsvDecoder {
             } else {
                 // Fields are short: a plain loop beats memchr.
                 let rest = &text[i..];
-                i += rest.iter().position(|&b| b == delimiter || b == b'\n').unwrap_or(rest.len());
+                i += rest.iter().position(|&b| b == delimiter || b == newline).unwrap_or(rest.len());
                 field.end = i;
             }
             match text.get(i) {
@@ -89,7 +107,7 @@ impl CsvDecoder {
                     self.fields.push(field);
                     i += 1;
                 }
-                Some(b'\n') => {
+                Some(&b) if b == newline => {
                     if !quoted && field.end > field.start && text[field.end - 1] == b'\r' {
                         field.end -= 1;
                     }
@@ -107,7 +125,11 @@ impl CsvDecoder {
                 }
                 Some(_) => {
                     // Text after a closing quote: the record's extent is in doubt, so only its first line is given up.
-                    return if last || text.contains(&b'\n') { malformed(text, "text after a closing quote") } else { Split::Incomplete };
+                    return if last || text.contains(&newline) {
+                        malformed(text, newline, "text after a closing quote")
+                    } else {
+                        Split::Incomplete
+                    };
                 }
                 None if !last => return Split::Incomplete,
                 None => {
@@ -126,53 +148,80 @@ impl CsvDecoder {
         matches!(self.fields[..], [Field { start, end, quoted: false, .. }] if start == end)
     }
 
-    /// Takes the record split last as the header: fields are matched by name, exactly first, then without regard to case.
-    /// Gives the relation's columns that the file lacks; an error if it has none of them.
-    pub fn take_header(&mut self, text: &[u8], columns: &[ColumnDef]) -> Result<Vec<String>> {
-        let mut names = Vec::with_capacity(self.fields.len());
-        for i in 0..self.fields.len() {
-            names.push(String::from_utf8_lossy(self.value(text, i)).trim().to_owned());
-        }
-        self.width = names.len();
-        self.mapping = columns.iter().map(|c| crate::match_name(&names, &c.name)).collect();
-        if self.mapping.iter().all(Option::is_none) {
-            let message = "the header names none of the columns";
-            return Err(Error::user(SqlState::BAD_COPY_FORMAT, message)
-                .with_hint("If the file has no header, write header = 'false' after ENCODE CSV."));
-        }
-        Ok(columns.iter().zip(&self.mapping).filter(|(_, m)| m.is_none()).map(|(c, _)| c.name.clone()).collect())
+    /// Whether the record holds no row: it is blank, and rows have several fields.
+    pub fn is_skipped(&self, columns: usize) -> bool {
+        self.is_blank() && self.width.max(columns) > 1
     }
 
-    /// Decodes the record split last into a row. On error the caller abandons the row; the error's column is given.
-    pub fn decode(&mut self, text: &[u8], columns: &mut [Column]) -> Result<(), (Error, Option<String>)> {
-        if self.fields.len() < self.width {
-            let message = format!("missing data: the record has {} of {} fields", self.fields.len(), self.width);
-            return Err((Error::user(SqlState::BAD_COPY_FORMAT, message), None));
+    /// Takes the record split last as the header.
+    fn take_header(&mut self, text: &[u8], columns: &[Option<String>]) {
+        let is_padding = |c: char| c.is_whitespace() || c == '\u{feff}';
+        self.width = self.fields.len();
+        self.header = (0..self.width).map(|at| String::from_utf8_lossy(self.value(text, at)).trim_matches(is_padding).to_owned()).collect();
+        self.bind(columns);
+    }
+
+    /// Matches the header with columns.
+    pub fn bind(&mut self, columns: &[Option<String>]) {
+        let binding = Binding::new(&self.header, &[], columns);
+        let field = |column: usize| binding.source_of(column).filter(|(_, path)| path.is_empty()).map(|(field, _)| (column, field));
+        self.mapping = (0..columns.len()).filter_map(field).collect();
+    }
+
+    /// The names in the header.
+    pub fn header(&self) -> &[String] {
+        &self.header
+    }
+
+    /// The columns that records fill, with the positions of their fields.
+    pub fn mapping(&self) -> &[(usize, usize)] {
+        &self.mapping
+    }
+
+    /// Gives a row the fields of the record split last.
+    pub fn fill(&mut self, text: &[u8], row: &mut Row<'_>) -> Result<(), Problem> {
+        if self.fields.len() != self.width {
+            return Err(of_record(self.wrong_width(text)));
         }
-        if self.fields.len() > self.width {
-            let width = self.width;
-            let extra = self.value(text, width);
-            let message = format!("extra data after the last of {width} fields: \"{}\"", crate::columns::shown(extra));
-            return Err((Error::user(SqlState::BAD_COPY_FORMAT, message), None));
-        }
-        for (i, column) in columns.iter_mut().enumerate() {
-            let appended = match self.mapping[i] {
-                None => column.append_null(),
-                Some(at) => {
-                    let field = self.fields[at];
-                    let raw = &text[field.start..field.end];
-                    if !field.quoted && raw == self.format.null {
-                        column.append_null()
-                    } else if field.escaped {
-                        column.append_text(unescape(raw, self.format.quote, &mut self.unescaped))
-                    } else {
-                        column.append_text(raw)
-                    }
-                }
-            };
-            appended.map_err(|e| (e, Some(column.name.clone())))?;
+        for (column, at) in &self.mapping {
+            let field = self.fields[*at];
+            let raw = &text[field.start..field.end];
+            if !field.quoted && raw == self.format.null {
+                row.set_by(*column, |column| column.push_null())?;
+            } else {
+                row.set_text(*column, if field.escaped { unescape(raw, self.format.quote, &mut self.unescaped) } else { raw })?;
+            }
         }
         Ok(())
+    }
+
+    /// The same for a message that holds one record.
+    pub(crate) fn fill_message(&mut self, message: &[u8], row: &mut Row<'_>) -> Result<(), Problem> {
+        let message = message.strip_prefix(crate::transcode::BYTE_ORDER_MARK).unwrap_or(message);
+        let why = match self.split(message, true) {
+            Split::Record { len, .. } if len == message.len() => return self.fill(message, row),
+            Split::Record { .. } => "the message has more than one record",
+            Split::Malformed { why, .. } => why,
+            Split::Incomplete => "the record does not end",
+        };
+        Err(of_record(Error::user(SqlState::BAD_COPY_FORMAT, why)))
+    }
+
+    #[cold]
+    fn wrong_width(&mut self, text: &[u8]) -> Error {
+        let (found, width) = (self.fields.len(), self.width);
+        let record = &text[..self.fields[found - 1].end];
+        let splits_right = |other: &u8| width > 1 && *other != self.format.delimiter && record.split(|byte| byte == other).count() == width;
+        let other = DELIMITERS.into_iter().find(splits_right);
+        let message = match found < width {
+            true => format!("missing data: the record has {found} of {width} fields"),
+            false => format!("extra data after the last of {width} fields: \"{}\"", crate::convert::shown(self.value(text, width))),
+        };
+        let error = Error::user(SqlState::BAD_COPY_FORMAT, message);
+        match other {
+            Some(other) => error.with_hint(delimiter_hint(other)),
+            None => error,
+        }
     }
 
     fn value<'a>(&'a mut self, text: &'a [u8], at: usize) -> &'a [u8] {
@@ -182,9 +231,13 @@ impl CsvDecoder {
     }
 }
 
+fn delimiter_hint(delimiter: u8) -> String {
+    format!("The delimiter seems to be '{0}': write delimiter = '{0}' after ENCODE CSV.", delimiter.escape_ascii())
+}
+
 /// Hands over the fields of each record of a text: commas, double quotes, an empty unquoted field is `None`. Blank lines are left out.
 pub fn each_record<E: From<Error>>(text: &str, mut take: impl FnMut(Vec<Option<String>>) -> Result<(), E>) -> Result<(), E> {
-    let mut decoder = CsvDecoder::new(CsvFormat { header: false, delimiter: b',', quote: b'"', null: vec![] }, &[]);
+    let mut decoder = CsvDecoder::new(CsvFormat::default(), &[]);
     let mut rest = text.strip_prefix('\u{feff}').unwrap_or(text).as_bytes();
     let mut records = 0;
     while !rest.is_empty() {
@@ -212,7 +265,7 @@ pub fn each_record<E: From<Error>>(text: &str, mut take: impl FnMut(Vec<Option<S
 
 /// Finds the closing quote of the field whose opening quote is at `start`, and whether doubled quotes are inside; counts line breaks.
 /// A quote at the text's very end counts as closing: the caller waits for more text there unless it is the last.
-fn quoted_end(text: &[u8], start: usize, quote: u8, lines: &mut u64) -> Option<(usize, bool)> {
+fn quoted_end(text: &[u8], start: usize, quote: u8, newline: u8, lines: &mut u64) -> Option<(usize, bool)> {
     let (mut i, mut escaped) = (start + 1, false);
     while i < text.len() {
         if text[i] == quote {
@@ -223,7 +276,7 @@ fn quoted_end(text: &[u8], start: usize, quote: u8, lines: &mut u64) -> Option<(
                 }
                 _ => return Some((i, escaped)),
             }
-        } else if text[i] == b'\n' {
+        } else if text[i] == newline {
             *lines += 1;
         }
         i += 1;
@@ -232,8 +285,8 @@ fn quoted_end(text: &[u8], start: usize, quote: u8, lines: &mut u64) -> Option<(
 }
 
 /// The first line of the text is given up.
-fn malformed(text: &[u8], why: &'static str) -> Split {
-    let len = text.iter().position(|&b| b == b'\n').map_or(text.len(), |n| n + 1);
+fn malformed(text: &[u8], newline: u8, why: &'static str) -> Split {
+    let len = text.iter().position(|&b| b == newline).map_or(text.len(), |n| n + 1);
     Split::Malformed { len, lines: 1, why }
 }
 
@@ -251,11 +304,9 @@ fn unescape<'a>(raw: &[u8], quote: u8, out: &'a mut Vec<u8>) -> &'a [u8] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use arrow::datatypes::DataType;
 
     fn records(text: &str, last: bool) -> Vec<String> {
-        let format = CsvFormat { header: false, delimiter: b',', quote: b'"', null: vec![] };
-        let mut decoder = CsvDecoder::new(format, &[ColumnDef::new("a", DataType::Utf8)]);
+        let mut decoder = CsvDecoder::new(CsvFormat::default(), &[]);
         let (mut out, mut at) = (vec![], 0);
         while at < text.len() {
             let rest = &text.as_bytes()[at..];

@@ -1,7 +1,7 @@
-//! Numbers without their decimals as big-endian bytes, as Avro and Kafka Connect write them.
+//! Binary data as text, and decimals as big-endian bytes, as Avro and Kafka Connect write them.
 
-/// Longest number that is read: NUMERIC holds no more.
-const MAX_BYTES: usize = 32;
+/// Longest number that is read. NUMERIC holds half as much, but decimals beyond its scale are rounded away.
+const MAX_BYTES: usize = 64;
 
 /// Decodes Base64, with padding.
 pub fn base64(text: &str) -> Option<Vec<u8>> {
@@ -27,6 +27,12 @@ pub fn base64(text: &str) -> Option<Vec<u8>> {
     Some(out)
 }
 
+/// Decodes pairs of hexadecimal digits.
+pub fn hexadecimal(text: &str) -> Option<Vec<u8>> {
+    let digits: Option<Vec<u8>> = text.chars().map(|c| c.to_digit(16).map(|d| d as u8)).collect();
+    digits.filter(|d| d.len().is_multiple_of(2)).map(|d| d.chunks(2).map(|pair| pair[0] << 4 | pair[1]).collect())
+}
+
 /// Encodes Base64, with padding.
 pub fn to_base64(bytes: &[u8]) -> String {
     const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
@@ -39,6 +45,13 @@ pub fn to_base64(bytes: &[u8]) -> String {
         }
     }
     text
+}
+
+/// Digits times `10^scale` as the shortest two's complement number; `None`: no number, or one beyond the precision.
+pub(crate) fn unscaled(digits: &str, precision: u8, scale: i8) -> Option<Vec<u8>> {
+    let all = eddyline_types::value_parse::parse_decimal256(digits, precision, scale).ok()?.to_be_bytes();
+    let sign = if all[0] < 0x80 { 0 } else { 0xff };
+    Some(all[all.windows(2).take_while(|pair| pair[0] == sign && pair[1] & 0x80 == sign & 0x80).count()..].to_vec())
 }
 
 /// A two's complement number with so many decimals, as text; `None`: too long.
@@ -102,7 +115,7 @@ mod tests {
         assert_eq!(text(&[0x80, 0], 0).unwrap(), "-32768");
         assert_eq!(text(&[5], -2).unwrap(), "500");
         assert_eq!(text(&[], 1).unwrap(), "0.0");
-        assert_eq!(text(&[0; 40], 0), None);
+        assert_eq!(text(&[0; 70], 0), None);
         assert_eq!(text(&i128::MAX.to_be_bytes(), 0).unwrap(), i128::MAX.to_string());
         assert_eq!(text(&i128::MIN.to_be_bytes(), 0).unwrap(), i128::MIN.to_string());
     }

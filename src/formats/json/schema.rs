@@ -3,16 +3,16 @@
 use eddyline_types::{Error, Result, SqlState};
 use serde_json::Value;
 
-/// Names and SQL types of an object's properties; those that no column can hold are left out.
-pub fn json_schema_columns(text: &str) -> Result<Vec<(String, &'static str)>> {
-    let schema: Value = serde_json::from_str(text)
+/// Names and SQL types of an object's properties.
+pub fn json_schema_columns(text: &[u8]) -> Result<Vec<(String, String)>> {
+    let schema: Value = serde_json::from_slice(text)
         .map_err(|e| Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("the JSON schema is malformed: {e}")))?;
-    let properties = schema["properties"].as_object();
-    let column = |(name, property): (&String, &Value)| Some((name.clone(), sql_type(property)?));
-    Ok(properties.into_iter().flatten().filter_map(column).collect())
+    let column = |(name, property): (&String, &Value)| (name.clone(), sql_type(property).unwrap_or_else(|| "JSONB".to_owned()));
+    Ok(schema["properties"].as_object().into_iter().flatten().map(column).collect())
 }
 
-fn sql_type(property: &Value) -> Option<&'static str> {
+/// `None`: only JSONB holds its values.
+fn sql_type(property: &Value) -> Option<String> {
     // `["null", "string"]` and `oneOf` with null say that a value may be missing.
     let kinds: Vec<&str> = match &property["type"] {
         Value::String(kind) => vec![kind],
@@ -24,22 +24,17 @@ fn sql_type(property: &Value) -> Option<&'static str> {
         }
     };
     let [kind] = kinds.as_slice() else { return None };
-    Some(match (*kind, property["format"].as_str().unwrap_or_default()) {
+    let name = match (*kind, property["format"].as_str().unwrap_or_default()) {
         ("boolean", _) => "BOOLEAN",
         ("integer", _) => "BIGINT",
         ("number", _) => "DOUBLE PRECISION",
         ("string", "date-time") => "TIMESTAMPTZ",
         ("string", "date") => "DATE",
         ("string", _) => "VARCHAR",
-        ("array", _) => match sql_type(&property["items"])? {
-            "BOOLEAN" => "BOOLEAN[]",
-            "BIGINT" => "BIGINT[]",
-            "DOUBLE PRECISION" => "DOUBLE PRECISION[]",
-            "VARCHAR" => "VARCHAR[]",
-            _ => return None,
-        },
+        ("array", _) => return Some(sql_type(&property["items"])? + "[]"),
         _ => return None,
-    })
+    };
+    Some(name.to_owned())
 }
 
 #[cfg(test)]
@@ -50,8 +45,8 @@ mod tests {
     fn properties_become_columns() {
         let text = r#"{"type":"object","properties":{"id":{"type":"integer"},"name":{"type":["null","string"]},
             "at":{"oneOf":[{"type":"null"},{"type":"string","format":"date-time"}]},"tags":{"type":"array","items":{"type":"string"}},"more":{"type":"object"}}}"#;
-        let columns: Vec<String> = json_schema_columns(text).unwrap().into_iter().map(|(n, t)| format!("{n} {t}")).collect();
-        assert_eq!(columns, ["at TIMESTAMPTZ", "id BIGINT", "name VARCHAR", "tags VARCHAR[]"]);
-        assert!(json_schema_columns("{").is_err());
+        let columns: Vec<String> = json_schema_columns(text.as_bytes()).unwrap().into_iter().map(|(n, t)| format!("{n} {t}")).collect();
+        assert_eq!(columns, ["at TIMESTAMPTZ", "id BIGINT", "more JSONB", "name VARCHAR", "tags VARCHAR[]"]);
+        assert!(json_schema_columns(b"{").is_err());
     }
 }

@@ -1,0 +1,246 @@
+//! The registry of connectors, and all that is done by a connector's name.
+
+use crate::common::{self, StrictReader, ThrottledReader};
+use crate::file::Place;
+use crate::messages::{self, Undecoded};
+use crate::options::Options;
+use crate::sink::{SinkOpening, SinkWriter};
+use crate::{Defaults, ReaderStart, SourceReader, datagen, file, http, kafka, nexmark, preload, webhook};
+use arrow::array::RecordBatch;
+use eddyline_protocol::ConnectorSpec;
+use eddyline_protocol::connector::TABLE_SINK;
+use eddyline_types::{Error, Result, SqlState};
+use futures::future::BoxFuture;
+use std::collections::BTreeMap;
+
+/// Checks options and columns; its errors name option and value, with SQLSTATE 22023.
+type Validate = fn(&ConnectorSpec) -> Result<()>;
+/// Asks the other side whether it is there. Takes a few seconds at most.
+type Reach = fn(ConnectorSpec) -> BoxFuture<'static, Result<()>>;
+/// Rows of the error records that can be decoded now, and the errors of the others.
+type Replay = for<'a> fn(&'a ConnectorSpec, &'a Defaults, &'a [Undecoded]) -> BoxFuture<'a, Result<(RecordBatch, Vec<Error>)>>;
+
+/// One entry of the registry.
+struct Connector {
+    name: &'static str,
+    source: Option<SourceConnector>,
+    sink: Option<SinkConnector>,
+    /// Options that ALTER may change, besides the common ones. A name that ends with a dot stands for all that start with it.
+    alterable: &'static [&'static str],
+    /// The files that it reaches, which [`crate::access`] has to allow.
+    place: Option<fn(&ConnectorSpec) -> Result<Place>>,
+}
+
+struct SourceConnector {
+    validate: Validate,
+    reach: Option<Reach>,
+    /// `None`: rows arrive as requests.
+    open: Option<fn(&ConnectorSpec, ReaderStart) -> Result<Box<dyn SourceReader>>>,
+    replay: Replay,
+    /// Whoever creates a view over it expects rows right away.
+    gives_rows_at_once: bool,
+}
+
+struct SinkConnector {
+    validate: Validate,
+    reach: Option<Reach>,
+    /// `None`: the engine is the target.
+    open: Option<fn(SinkOpening) -> BoxFuture<'static, Result<Box<dyn SinkWriter>>>>,
+}
+
+const NEITHER: Connector = Connector { name: "", source: None, sink: None, alterable: &[], place: None };
+
+const SOURCE: SourceConnector = SourceConnector {
+    validate: |_| Ok(()),
+    reach: None,
+    open: None,
+    replay: |spec, defaults, records| Box::pin(messages::replay(spec, defaults, records)),
+    gives_rows_at_once: false,
+};
+
+const INTERNAL_SINK: SinkConnector = SinkConnector { validate: |_| Ok(()), reach: None, open: None };
+
+const FILE_SINK: Connector = Connector {
+    sink: Some(SinkConnector {
+        validate: |spec| file::FileSinkSpec::parse(spec).map(drop),
+        reach: Some(|spec| Box::pin(async move { file::FileSinkSpec::parse(&spec)?.reach().await })),
+        open: Some(|opening| Box::pin(async move { Ok(Box::new(file::FileWriter::open(opening)?) as _) })),
+    }),
+    alterable: &["s3.credentials.", "rollover_seconds"],
+    place: Some(file::place),
+    ..NEITHER
+};
+
+static CONNECTORS: [Connector; 11] = [
+    Connector {
+        name: "blackhole",
+        sink: Some(SinkConnector { validate: |spec| Options::new(&spec.options).finish("connector \"blackhole\""), ..INTERNAL_SINK }),
+        ..NEITHER
+    },
+    Connector {
+        name: "datagen",
+        source: Some(SourceConnector {
+            validate: |spec| datagen::Datagen::parse(spec).map(drop),
+            open: Some(|spec, at| {
+                Ok(Box::new(datagen::DatagenReader::new(datagen::Datagen::parse(spec)?, at.index, at.count, &at.offsets)?))
+            }),
+            gives_rows_at_once: true,
+            ..SOURCE
+        }),
+        ..NEITHER
+    },
+    Connector {
+        name: "file",
+        source: Some(SourceConnector {
+            validate: |spec| file::FileSpec::parse(spec).map(drop),
+            open: Some(|spec, at| Ok(Box::new(file::FileReader::new(spec, at)?))),
+            replay: |spec, defaults, records| Box::pin(file::replay(spec, defaults, records)),
+            ..SOURCE
+        }),
+        ..FILE_SINK
+    },
+    Connector { name: "fs", ..FILE_SINK },
+    Connector {
+        name: "http",
+        sink: Some(SinkConnector {
+            validate: |spec| http::HttpSinkSpec::parse(spec).map(drop),
+            reach: None,
+            open: Some(|opening| Box::pin(async move { Ok(Box::new(http::HttpWriter::open(opening)?) as _) })),
+        }),
+        alterable: &["http.", "signature."],
+        ..NEITHER
+    },
+    Connector {
+        name: "kafka",
+        source: Some(SourceConnector {
+            validate: |spec| kafka::KafkaSpec::parse(spec).map(drop),
+            reach: Some(|spec| Box::pin(kafka::reach(spec))),
+            open: Some(|spec, at| Ok(Box::new(kafka::shared(spec, at)?))),
+            ..SOURCE
+        }),
+        sink: Some(SinkConnector {
+            validate: |spec| kafka::KafkaSinkSpec::parse(spec).map(drop),
+            reach: Some(|spec| Box::pin(kafka::reach_sink(spec))),
+            open: Some(|opening| Box::pin(async move { Ok(Box::new(kafka::KafkaWriter::open(opening).await?) as _) })),
+        }),
+        alterable: &["properties."],
+        place: None,
+    },
+    Connector {
+        name: "nexmark",
+        source: Some(SourceConnector {
+            validate: |spec| nexmark::Nexmark::parse(spec).map(drop),
+            open: Some(|spec, at| {
+                Ok(Box::new(nexmark::NexmarkReader::new(nexmark::Nexmark::parse(spec)?, at.index, at.count, &at.offsets)?))
+            }),
+            ..SOURCE
+        }),
+        ..NEITHER
+    },
+    Connector {
+        name: PRELOAD,
+        source: Some(SourceConnector {
+            validate: preload::check,
+            open: Some(|spec, at| Ok(Box::new(preload::PreloadReader::new(spec, at.index, at.count, &at.offsets)?))),
+            ..SOURCE
+        }),
+        ..NEITHER
+    },
+    Connector { name: "s3", ..FILE_SINK },
+    // The planner has checked the options of CREATE SINK .. INTO.
+    Connector { name: TABLE_SINK, sink: Some(INTERNAL_SINK), ..NEITHER },
+    Connector {
+        name: "webhook",
+        source: Some(SourceConnector { validate: |spec| webhook::WebhookSpec::parse(spec).map(drop), ..SOURCE }),
+        alterable: &["signature."],
+        ..NEITHER
+    },
+];
+
+const PRELOAD: &str = "preload";
+
+fn find(spec: &ConnectorSpec) -> Option<&'static Connector> {
+    CONNECTORS.iter().find(|connector| connector.name == spec.connector)
+}
+
+fn unknown(spec: &ConnectorSpec, kind: &str, is_of_kind: fn(&Connector) -> bool) -> Error {
+    let known = CONNECTORS.iter().filter(|connector| is_of_kind(connector) && ![PRELOAD, TABLE_SINK].contains(&connector.name));
+    Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("connector \"{}\" cannot be a {kind}", spec.connector))
+        .with_hint(format!("Known connectors of {kind}s: {}.", known.map(|connector| connector.name).collect::<Vec<_>>().join(", ")))
+}
+
+fn source(spec: &ConnectorSpec) -> Result<&'static SourceConnector> {
+    find(spec)
+        .and_then(|connector| connector.source.as_ref())
+        .ok_or_else(|| unknown(spec, "source", |connector| connector.source.is_some()))
+}
+
+fn sink(spec: &ConnectorSpec) -> Result<&'static SinkConnector> {
+    find(spec).and_then(|connector| connector.sink.as_ref()).ok_or_else(|| unknown(spec, "sink", |connector| connector.sink.is_some()))
+}
+
+/// Checks options and columns of a source when it is created; the errors name option and value, with SQLSTATE 22023.
+pub fn validate(spec: &ConnectorSpec) -> Result<()> {
+    if spec.columns.is_empty() {
+        return Err(Error::user(SqlState::INVALID_TABLE_DEFINITION, "a source needs at least one column"));
+    }
+    (source(spec)?.validate)(&common::of_source(spec)?.own)
+}
+
+/// Asks what a source reads from whether it is there, as who creates the source would want to know. Takes a few seconds at most.
+pub async fn reach(spec: &ConnectorSpec) -> Result<()> {
+    let Some(reach) = source(spec)?.reach else { return Ok(()) };
+    reach(common::of_source(spec)?.own).await
+}
+
+/// Opens the reader of one shard.
+pub fn open(spec: &ConnectorSpec, start: ReaderStart) -> Result<Box<dyn SourceReader>> {
+    let (common, count) = (common::of_source(spec)?, start.count);
+    let open = source(spec)?.open.ok_or_else(|| Error::internal(format!("connector \"{}\" has no reader", spec.connector)))?;
+    let reader = open(&common.own, start)?;
+    let reader = if common.on_error == common::OnError::Stop { Box::new(StrictReader(reader)) } else { reader };
+    Ok(match common.limit {
+        Some(limit) => Box::new(ThrottledReader::new(reader, limit, count)),
+        None => reader,
+    })
+}
+
+/// Error records that are rows of these columns now, and why the others are none.
+pub async fn decode_again(spec: &ConnectorSpec, defaults: &Defaults, records: &[Undecoded]) -> Result<(RecordBatch, Vec<Error>)> {
+    (source(spec)?.replay)(&common::of_source(spec)?.own, defaults, records).await
+}
+
+/// Whether whoever creates a view over the source expects rows right away.
+pub fn gives_rows_at_once(spec: &ConnectorSpec) -> bool {
+    source(spec).is_ok_and(|source| source.gives_rows_at_once)
+}
+
+/// As [`validate`], for a sink.
+pub fn validate_sink(spec: &ConnectorSpec) -> Result<()> {
+    (sink(spec)?.validate)(&common::of_sink(spec)?.own)
+}
+
+/// Asks the target whether it is there and takes what the sink will send. Takes a few seconds at most.
+pub async fn reach_sink(spec: &ConnectorSpec) -> Result<()> {
+    let Some(reach) = sink(spec)?.reach else { return Ok(()) };
+    reach(common::of_sink(spec)?.own).await
+}
+
+/// Opens the writer of a sink.
+pub async fn open_sink(opening: SinkOpening) -> Result<Box<dyn SinkWriter>> {
+    let spec = opening.spec.clone();
+    let open = sink(&spec)?.open.ok_or_else(|| Error::internal(format!("connector \"{}\" has no writer", spec.connector)))?;
+    common::throttled(&spec, open(SinkOpening { spec: common::of_sink(&spec)?.own, ..opening }).await?)
+}
+
+/// An option that says what is read or written and is another one in `new`.
+pub fn fixed_option<'a>(spec: &'a ConnectorSpec, new: &'a BTreeMap<String, String>) -> Option<&'a str> {
+    let alterable = find(spec).map_or(&[][..], |connector| connector.alterable);
+    let is_free = |name: &str| alterable.iter().any(|free| name == *free || free.ends_with('.') && name.starts_with(free));
+    common::changed(&spec.options, new).find(|name| !is_free(name))
+}
+
+/// The files that a source or sink reaches.
+pub(crate) fn place(spec: &ConnectorSpec) -> Result<Option<Place>> {
+    find(spec).and_then(|connector| connector.place).map(|place| place(spec)).transpose()
+}

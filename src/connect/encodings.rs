@@ -1,0 +1,162 @@
+//! The registry of encodings: for each name after ENCODE, how its options are read and what it can be used for.
+
+use crate::file::{FileEncoding, FileOutput};
+use crate::options::{Options, invalid};
+use crate::schema_registry::SchemaRegistry;
+use eddyline_formats::convert::Ticks;
+use eddyline_formats::csv::{CsvFormat, CsvOptions, CsvWriter};
+use eddyline_formats::decoder::MessageEncoding;
+use eddyline_formats::json::{BinaryMode, DecimalMode, JsonOptions};
+use eddyline_protocol::ConnectorSpec;
+use eddyline_types::{Error, Result, SqlState};
+
+type Parse<T> = Option<fn(&mut Options<'_>) -> Result<T>>;
+
+/// One entry of the registry. A use without a function is refused.
+pub(crate) struct Encoding {
+    names: &'static [&'static str],
+    /// What registries call its schemas; `None` if it needs none.
+    pub(crate) schema_kind: Option<&'static str>,
+    pub(crate) read_messages: Parse<MessageEncoding>,
+    pub(crate) read_files: Parse<FileEncoding>,
+    /// Gives the name of the Protobuf message, if one is given.
+    pub(crate) write_messages: Parse<Option<String>>,
+    pub(crate) write_files: Parse<FileOutput>,
+}
+
+const NOTHING: Encoding =
+    Encoding { names: &[], schema_kind: None, read_messages: None, read_files: None, write_messages: None, write_files: None };
+
+static ENCODINGS: [Encoding; 6] = [
+    Encoding {
+        names: &["avro"],
+        schema_kind: Some("AVRO"),
+        read_messages: Some(|_| Ok(MessageEncoding::Schema { message: None })),
+        read_files: Some(|_| Ok(FileEncoding::Avro)),
+        write_messages: Some(|_| Ok(None)),
+        ..NOTHING
+    },
+    Encoding { names: &["bytes", "text"], read_messages: Some(|_| Ok(MessageEncoding::Bytes)), ..NOTHING },
+    Encoding {
+        names: &["csv"],
+        read_messages: Some(|options| options.flag("without_header", true).and_then(|_| csv_format(options)).map(MessageEncoding::Csv)),
+        read_files: Some(|options| {
+            let (has_delimiter, without_header) = (options.text("delimiter").is_some(), !has_header(options)?);
+            let skip_lines = options.number("skip_lines", 0, 0)? as usize;
+            Ok(FileEncoding::Csv(CsvOptions { format: csv_format(options)?, has_delimiter, without_header, skip_lines }))
+        }),
+        write_files: Some(|options| {
+            let writer = CsvWriter { delimiter: csv_delimiter(options, b'"')?, escapes_formulas: options.flag("escape_formulas", false)? };
+            Ok(FileOutput::Csv(writer, has_header(options)?))
+        }),
+        ..NOTHING
+    },
+    Encoding {
+        names: &["json", "ndjson"],
+        schema_kind: None,
+        read_messages: Some(|options| json_options(options).map(MessageEncoding::Json)),
+        read_files: Some(|options| json_options(options).map(FileEncoding::Json)),
+        write_messages: Some(|_| Ok(None)),
+        write_files: Some(|_| Ok(FileOutput::Json)),
+    },
+    Encoding {
+        names: &["parquet"],
+        read_files: Some(|_| Ok(FileEncoding::Parquet)),
+        write_files: Some(|_| Ok(FileOutput::Parquet)),
+        ..NOTHING
+    },
+    Encoding {
+        names: &["protobuf"],
+        schema_kind: Some("PROTOBUF"),
+        read_messages: Some(|options| Ok(MessageEncoding::Schema { message: options.text("message").map(str::to_owned) })),
+        write_messages: Some(|options| Ok(options.text("message").map(str::to_owned))),
+        ..NOTHING
+    },
+];
+
+/// The entry of an encoding and what its options say for one use. `verb` is `read` or `write`.
+pub(crate) fn parse<T>(
+    spec: &ConnectorSpec,
+    options: &mut Options<'_>,
+    verb: &str,
+    usage: fn(&Encoding) -> Parse<T>,
+) -> Result<(&'static Encoding, T)> {
+    let found = ENCODINGS.iter().find(|encoding| encoding.names.contains(&spec.encode.as_str()));
+    if let Some((encoding, parse)) = found.and_then(|encoding| Some((encoding, usage(encoding)?))) {
+        return Ok((encoding, parse(options)?));
+    }
+    let message = match spec.encode.as_str() {
+        "" => format!("connector \"{}\" needs an ENCODE clause", spec.connector),
+        other => format!("connector \"{}\" cannot {verb} ENCODE {}", spec.connector, other.to_uppercase()),
+    };
+    let known: Vec<String> = ENCODINGS.iter().filter(|encoding| usage(encoding).is_some()).map(|e| e.names[0].to_uppercase()).collect();
+    Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, message).with_hint(format!("Use ENCODE {}.", known.join(", "))))
+}
+
+/// Refuses the options after ENCODE that nobody asked for.
+pub(crate) fn finish(spec: &ConnectorSpec, options: Options<'_>) -> Result<()> {
+    options.finish(&format!("ENCODE {}", spec.encode.to_uppercase()))
+}
+
+/// Where the schemas of messages are.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct SchemaOrigin {
+    pub(crate) kind: Option<&'static str>,
+    pub(crate) registry: Option<SchemaRegistry>,
+    /// The file with the only schema.
+    pub(crate) location: Option<String>,
+}
+
+impl SchemaOrigin {
+    /// Reads `schema.registry` and `schema.location`.
+    pub(crate) fn parse(spec: &ConnectorSpec, encoding: &Encoding, options: &mut Options<'_>) -> Result<Self> {
+        let (registry, location) = (SchemaRegistry::parse(options)?, options.text("schema.location").map(str::to_owned));
+        let name = spec.encode.to_uppercase();
+        let (message, hint) = match (encoding.schema_kind, &registry, &location) {
+            (Some(_), None, None) => (
+                format!("ENCODE {name} needs a schema"),
+                format!("Add schema.registry = 'http://...' or schema.location = '/path' after ENCODE {name}."),
+            ),
+            (None, _, Some(_)) | (_, Some(_), Some(_)) => (format!("ENCODE {name} takes no schema.location here"), "Remove it.".to_owned()),
+            _ => return Ok(SchemaOrigin { kind: encoding.schema_kind, registry, location }),
+        };
+        Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, message).with_hint(hint))
+    }
+}
+
+fn has_header(options: &mut Options<'_>) -> Result<bool> {
+    let without = options.flag("without_header", false)?;
+    options.flag("header", !without)
+}
+
+fn csv_delimiter(options: &mut Options<'_>, quote: u8) -> Result<u8> {
+    let delimiter = Some(options.character("delimiter", b',')?).filter(|delimiter| *delimiter != quote);
+    delimiter.ok_or_else(|| Error::user(SqlState::INVALID_PARAMETER_VALUE, "options \"delimiter\" and \"quote\" must be different"))
+}
+
+fn csv_format(options: &mut Options<'_>) -> Result<CsvFormat> {
+    let quote = options.character("quote", b'"')?;
+    let null = options.text("null").unwrap_or_default().into();
+    Ok(CsvFormat { delimiter: csv_delimiter(options, quote)?, quote, null, ..CsvFormat::default() })
+}
+
+pub(crate) fn json_options(options: &mut Options<'_>) -> Result<JsonOptions> {
+    let units =
+        [("seconds", Ticks::Seconds), ("milliseconds", Ticks::Millis), ("microseconds", Ticks::Micros), ("nanoseconds", Ticks::Nanos)];
+    let decimals = [("precise", DecimalMode::Precise), ("string", DecimalMode::Digits), ("double", DecimalMode::Digits)];
+    let binary = ["bytes", "base64", "base64-url-safe"].map(|name| (name, BinaryMode::Base64));
+    Ok(JsonOptions {
+        timestamp_unit: options.choice("timestamp.unit", &units)?,
+        time_unit: options.choice("time.unit", &units)?,
+        decimals: options.choice("decimal.handling.mode", &decimals)?,
+        binary: options.choice("binary.handling.mode", &[&binary[..], &[("hex", BinaryMode::Hex)]].concat())?,
+    })
+}
+
+/// The option `encoding` of a text file.
+pub(crate) fn charset(options: &mut Options<'_>) -> Result<Option<&'static eddyline_formats::transcode::Charset>> {
+    let Some(name) = options.text("encoding") else { return Ok(None) };
+    eddyline_formats::transcode::charset(name)
+        .map(Some)
+        .ok_or_else(|| invalid("encoding", name, "a character set such as 'utf8' or 'win1252'"))
+}

@@ -1,0 +1,68 @@
+//! The text of a file, piece by piece: decompressed, and in UTF-8.
+
+use super::fetch::{Fetched, SourceStore, fetch};
+use bytes::{Buf, Bytes};
+use eddyline_formats::transcode::{Transcoder, truncated};
+use eddyline_types::{Error, Result, SqlState};
+
+/// Bytes of one request, and of one piece.
+pub(super) const RANGE_BYTES: u64 = 4 << 20;
+
+/// A file being fetched.
+pub(super) struct Content {
+    pub(super) store: SourceStore,
+    pub(super) name: String,
+    /// The bytes of the file that are still to be fetched.
+    pub(super) unfetched: std::ops::Range<u64>,
+    pub(super) transcoder: Option<Transcoder>,
+    /// Fetched, and not transcoded yet.
+    pub(super) input: Bytes,
+    /// Bytes of text to drop: compressed data can only be read from its start.
+    pub(super) skip: u64,
+    /// Compressed data may end early.
+    pub(super) is_growing: bool,
+}
+
+impl Content {
+    /// The next piece; an empty one at the end. The inner error says why the file cannot be read on.
+    pub(super) async fn next(&mut self) -> Result<Result<Bytes>> {
+        loop {
+            if self.input.is_empty() && !self.unfetched.is_empty() {
+                let range = self.unfetched.start..self.unfetched.end.min(self.unfetched.start + RANGE_BYTES);
+                self.unfetched.start = range.end;
+                self.input = match fetch(&self.store, &self.name, range).await? {
+                    Fetched::Bytes(bytes) => bytes,
+                    Fetched::Gone(why) => return Ok(Err(Error::user(SqlState::IO_ERROR, why))),
+                };
+            }
+            let mut piece = match self.transcode() {
+                Ok(piece) => piece,
+                Err(error) => return Ok(Err(error)),
+            };
+            let skipped = self.skip.min(piece.len() as u64);
+            self.skip -= skipped;
+            piece.advance(skipped as usize);
+            if !piece.is_empty() || self.input.is_empty() && self.unfetched.is_empty() {
+                return Ok(Ok(piece));
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+
+    fn transcode(&mut self) -> Result<Bytes> {
+        let Some(transcoder) = &mut self.transcoder else { return Ok(std::mem::take(&mut self.input)) };
+        let mut out = Vec::new();
+        while !self.input.is_empty() && (out.len() as u64) < RANGE_BYTES {
+            let read = transcoder.step(&self.input, &mut out)?;
+            self.input.advance(read);
+        }
+        if self.input.is_empty() && self.unfetched.is_empty() {
+            let is_whole = transcoder.finish(&mut out)?;
+            self.transcoder = None;
+            if !is_whole && !self.is_growing {
+                return Err(truncated());
+            }
+        }
+        Ok(out.into())
+    }
+}

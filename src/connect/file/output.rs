@@ -1,0 +1,105 @@
+//! Rows as the bytes of one file.
+
+use arrow::array::{Array, ArrayRef, AsArray, ListArray, MapArray, RecordBatch, StringArray, StructArray};
+use arrow::datatypes::{DataType, Field, Fields, Schema};
+use eddyline_formats::convert::from_arrow::EXTENSION;
+use eddyline_formats::csv::CsvWriter;
+use eddyline_formats::json_rows::JsonRows;
+use eddyline_types::sql_types::{JSONB, UUID};
+use eddyline_types::value_text::TextColumn;
+use eddyline_types::{Error, Result, map, network};
+use parquet::arrow::ArrowWriter;
+use parquet::basic::Compression;
+use parquet::file::properties::WriterProperties;
+use std::sync::Arc;
+
+/// How files are written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FileOutput {
+    /// `true`: with a header.
+    Csv(CsvWriter, bool),
+    /// An object per line.
+    Json,
+    Parquet,
+}
+
+impl FileOutput {
+    pub(super) fn extension(self) -> &'static str {
+        match self {
+            FileOutput::Csv(..) => "csv",
+            FileOutput::Json => "json",
+            FileOutput::Parquet => "parquet",
+        }
+    }
+
+    pub(super) fn encode(self, rows: &RecordBatch) -> Result<Vec<u8>> {
+        let mut out = Vec::new();
+        match self {
+            FileOutput::Csv(writer, has_header) => {
+                if has_header {
+                    writer.header(rows.schema_ref().fields().iter().map(|field| field.name()), &mut out);
+                }
+                writer.rows(rows, &mut out);
+            }
+            FileOutput::Json => {
+                let writer = JsonRows::new(rows);
+                for row in 0..rows.num_rows() {
+                    writer.write_object(row, &mut out);
+                    out.push(b'\n');
+                }
+            }
+            FileOutput::Parquet => {
+                let (fields, arrays) = portable_fields(rows.schema_ref().fields(), rows.columns())?;
+                let rows = RecordBatch::try_new(Arc::new(Schema::new(fields)), arrays)?;
+                let properties = WriterProperties::builder().set_compression(Compression::SNAPPY).build();
+                let written = ArrowWriter::try_new(&mut out, rows.schema(), Some(properties))
+                    .and_then(|mut w| w.write(&rows).and_then(|()| w.close()));
+                written.map_err(|error| Error::internal(format!("a Parquet file cannot be written: {error}")))?;
+            }
+        }
+        Ok(out)
+    }
+}
+
+fn portable_fields(fields: &Fields, arrays: &[ArrayRef]) -> Result<(Fields, Vec<ArrayRef>)> {
+    let all = fields.iter().zip(arrays).map(|(field, array)| portable(field.name(), array)).collect::<Result<Vec<_>>>()?;
+    let (fields, arrays): (Vec<Field>, _) = all.into_iter().unzip();
+    Ok((fields.into(), arrays))
+}
+
+/// A column in types that other programs read. Parquet's INTERVAL has no sign and no microseconds, so intervals are text.
+fn portable(name: &str, array: &ArrayRef) -> Result<(Field, ArrayRef)> {
+    let of = array.data_type();
+    let converted: ArrayRef = match of {
+        _ if *of == JSONB || network::is_network(of) || matches!(of, DataType::Interval(_) | DataType::Null) => {
+            let (texts, nulls) = (TextColumn::new(array.as_ref()), array.logical_nulls());
+            Arc::new(
+                (0..array.len())
+                    .map(|row| nulls.as_ref().is_none_or(|n| n.is_valid(row)).then(|| texts.text(row)))
+                    .collect::<StringArray>(),
+            )
+        }
+        DataType::List(_) if map::parts(of).is_some() => {
+            let (_, ends, pairs, nulls) = array.as_list::<i32>().clone().into_parts();
+            let ((key, keys), (value, values)) =
+                (portable("key", pairs.as_struct().column(0))?, portable("value", pairs.as_struct().column(1))?);
+            let pairs = StructArray::try_new(vec![key.with_nullable(false), value].into(), vec![keys, values], None)?;
+            Arc::new(MapArray::try_new(Arc::new(Field::new("key_value", pairs.data_type().clone(), false)), ends, pairs, nulls, false)?)
+        }
+        DataType::List(_) => {
+            let (_, ends, items, nulls) = array.as_list::<i32>().clone().into_parts();
+            let (field, items) = portable("element", &items)?;
+            Arc::new(ListArray::try_new(Arc::new(field), ends, items, nulls)?)
+        }
+        DataType::Struct(fields) => {
+            let (fields, parts) = portable_fields(fields, array.as_struct().columns())?;
+            Arc::new(StructArray::try_new(fields, parts, array.nulls().cloned())?)
+        }
+        DataType::Timestamp(unit, Some(_)) => {
+            arrow::array::make_array(array.to_data().into_builder().data_type(DataType::Timestamp(*unit, Some("UTC".into()))).build()?)
+        }
+        _ => array.clone(),
+    };
+    let extension = (*of == UUID).then(|| (EXTENSION.to_owned(), "arrow.uuid".to_owned()));
+    Ok((Field::new(name, converted.data_type().clone(), true).with_metadata(extension.into_iter().collect()), converted))
+}

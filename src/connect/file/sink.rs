@@ -1,0 +1,178 @@
+//! Changes into files, exactly once.
+//!
+//! Before a batch is written, a manifest that is named after its first position claims its range. The manifest is created only if it is
+//! absent, and names and contents of the files follow from it. So whoever repeats the batch, after a crash or beside a writer that is still
+//! alive, writes the same files. A second object marks the batch as complete. No data file is ever replaced or deleted.
+
+use super::partition;
+use super::sink_spec::FileSinkSpec;
+use crate::sink::{Batching, Changes, SinkOpening, SinkWriter, Written};
+use arrow::array::{RecordBatch, UInt32Array};
+use async_trait::async_trait;
+use eddyline_env::{clock, failpoint, spawn};
+use eddyline_formats::json_rows::JsonRows;
+use eddyline_objects::Objects;
+use eddyline_protocol::plan::change;
+use eddyline_types::{Error, Result, SqlState};
+use futures::{StreamExt, TryStreamExt};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// Below the sink's folder. Readers of data sets skip names that start with an underscore.
+pub(super) const MANIFESTS: &str = "_eddyline/";
+/// Ends the name of the object that marks a batch as complete.
+const DONE: &str = ".done";
+/// Files that are written at once.
+const UPLOADS: usize = 4;
+
+/// Stored as JSON.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Manifest {
+    start: i64,
+    end: i64,
+    /// Milliseconds since 1970.
+    created_ms: i64,
+    /// Of the first and the last row: another history of the same sink, as after a restore, has others.
+    digest: u64,
+}
+
+/// See the module's documentation.
+pub(crate) struct FileWriter {
+    spec: FileSinkSpec,
+    name: String,
+    objects: Objects,
+    /// The newest batch, if it has to be repeated, and whether it is complete.
+    repeated: Option<(Manifest, bool)>,
+}
+
+fn overtaken() -> Error {
+    Error::unavailable("another writer of the sink has gone on")
+}
+
+impl FileWriter {
+    pub(crate) fn open(opening: SinkOpening) -> Result<Self> {
+        let spec = FileSinkSpec::parse(&opening.spec)?;
+        Ok(FileWriter { objects: Objects::open(&spec.url)?, spec, name: opening.name, repeated: None })
+    }
+
+    fn folder(&self) -> String {
+        format!("{MANIFESTS}{}/", self.name)
+    }
+
+    fn manifest_name(&self, start: i64) -> String {
+        format!("{}{start:020}", self.folder())
+    }
+
+    /// Manifests and marks, oldest first.
+    async fn list(&self) -> Result<Vec<String>> {
+        Ok(self.objects.list_folder(&self.folder()).await?.into_iter().map(|info| info.name).collect())
+    }
+
+    /// Makes a range this batch's, and returns the objects of older ones.
+    async fn claim(&self, manifest: &Manifest) -> Result<Vec<String>> {
+        let name = self.manifest_name(manifest.start);
+        let text = serde_json::to_vec(manifest).map_err(|error| Error::internal(format!("a manifest cannot be written: {error}")))?;
+        if !self.objects.put_if_absent(&name, text.into()).await? {
+            return Err(overtaken());
+        }
+        // Old manifests are deleted, so one can be created again by a writer that is far behind.
+        let mut others = self.list().await?;
+        others.retain(|other| *other != name);
+        if others.iter().any(|other| *other > name) { Err(overtaken()) } else { Ok(others) }
+    }
+
+    async fn put_files(
+        &self,
+        manifest: &Manifest,
+        rows: &RecordBatch,
+        folders: BTreeMap<String, Vec<u32>>,
+        is_repeated: bool,
+    ) -> Result<()> {
+        let is_stored = |column: &usize| !self.spec.levels.iter().any(|level| level.column == *column && level.dropped.is_none());
+        let rows = rows.project(&(0..rows.num_columns()).filter(is_stored).collect::<Vec<_>>())?;
+        let prefix = chrono::DateTime::from_timestamp_millis(manifest.created_ms).unwrap_or_default().format(&self.spec.prefix).to_string();
+        let put = |(folder, picks): (String, Vec<u32>)| {
+            let name = format!("{prefix}{folder}{}-{:020}.{}", self.name, manifest.start, self.spec.output.extension());
+            let (rows, output, objects) = (rows.clone(), self.spec.output, self.objects.clone());
+            async move {
+                if is_repeated && objects.stat(&name).await?.is_some() {
+                    return Ok(());
+                }
+                let encoded = spawn::blocking(move || output.encode(&arrow::compute::take_record_batch(&rows, &UInt32Array::from(picks))?));
+                let bytes = encoded.await.map_err(|error| Error::internal(format!("encoding a file ended: {error}")))??;
+                objects.put(&name, bytes.into()).await?;
+                if failpoint::hit("file_sink.written") { Err(Error::unavailable("fail point file_sink.written")) } else { Ok(()) }
+            }
+        };
+        let puts: Vec<_> = folders.into_iter().map(put).collect();
+        futures::stream::iter(puts).buffer_unordered(UPLOADS).try_collect().await
+    }
+}
+
+fn digest(rows: &RecordBatch) -> u64 {
+    let (writer, mut text) = (JsonRows::new(rows), Vec::new());
+    [0, rows.num_rows() - 1].into_iter().for_each(|row| writer.write_array(row, &mut text));
+    xxhash_rust::xxh3::xxh3_64(&text)
+}
+
+#[async_trait]
+impl SinkWriter for FileWriter {
+    async fn position(&mut self, first: i64) -> Result<Option<i64>> {
+        let names = self.list().await?;
+        let Some(newest) = names.iter().rfind(|name| !name.ends_with(DONE)) else { return Ok(Some(first)) };
+        let manifest: Manifest = serde_json::from_slice(&self.objects.get(newest).await?)
+            .map_err(|error| Error::corruption(format!("the manifest {newest} cannot be read: {error}")))?;
+        if manifest.start < first {
+            return Ok(Some(manifest.end));
+        }
+        // A complete batch is repeated too, without writing, to compare its digest.
+        let start = manifest.start;
+        self.repeated = Some((manifest, names.contains(&format!("{newest}{DONE}"))));
+        Ok(Some(start))
+    }
+
+    fn batching(&self) -> Batching {
+        Batching {
+            rows: self.spec.max_rows,
+            linger: self.spec.rollover,
+            exact_end: self.repeated.as_ref().map(|(manifest, _)| manifest.end),
+        }
+    }
+
+    async fn write(&mut self, changes: Changes) -> Result<Written> {
+        let (start, digest) = (changes.end - changes.kinds.len() as i64, digest(&changes.rows));
+        match &self.repeated {
+            Some((manifest, _)) if (manifest.start, manifest.end, manifest.digest) != (start, changes.end, digest) => {
+                let error =
+                    Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, "the folder holds other rows of this sink, as after a restore");
+                return Ok(Written::Stopped(error.with_hint("Drop the sink, and create it with another path.")));
+            }
+            Some((_, true)) => {
+                self.repeated = None;
+                return Ok(Written::All);
+            }
+            Some((_, false)) | None => {}
+        }
+        let (mut folders, mut rejected) = (BTreeMap::<String, Vec<u32>>::new(), Vec::new());
+        {
+            let folder_of = partition::folders(&self.spec.levels, &changes.rows);
+            for row in (0..changes.kinds.len()).filter(|row| changes.kinds.value(*row) != change::SKIPPED) {
+                folder_of(row)
+                    .map_or_else(|error| rejected.push((row, error)), |folder| folders.entry(folder).or_default().push(row as u32));
+            }
+        }
+        if !rejected.is_empty() {
+            return Ok(Written::RejectedRows(rejected));
+        }
+        let repeated = self.repeated.take().map(|(manifest, _)| manifest);
+        let new = Manifest { start, end: changes.end, created_ms: clock::unix_millis() as i64, digest };
+        let older = if repeated.is_some() { Vec::new() } else { self.claim(&new).await? };
+        self.put_files(repeated.as_ref().unwrap_or(&new), &changes.rows, folders, repeated.is_some()).await?;
+        self.objects.put(&format!("{}{DONE}", self.manifest_name(start)), "done".into()).await?;
+        for name in older {
+            // Only space is at stake, and the next batch tries again.
+            self.objects.delete(&name).await.ok();
+        }
+        Ok(Written::All)
+    }
+}

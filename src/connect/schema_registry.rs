@@ -1,0 +1,161 @@
+//! Schema registries that speak Confluent's HTTP protocol.
+
+use crate::options::{Options, invalid};
+use eddyline_formats::SchemaSource;
+use eddyline_formats::avro::AvroSchema;
+use eddyline_formats::protobuf::ProtobufSchema;
+use eddyline_protocol::ConnectorSpec;
+use eddyline_types::{Error, ErrorKind, Result, SqlState};
+use serde_json::{Value, json};
+use std::time::Duration;
+
+/// How long a registry may take to answer.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// Schemas that one may refer to, directly or not.
+const MAX_REFERENCES: usize = 1000;
+
+/// Where a registry is.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct SchemaRegistry {
+    url: String,
+    user: Option<(String, Option<String>)>,
+}
+
+/// What really happened, without the layers around it.
+pub(crate) fn root_cause(error: &dyn std::error::Error) -> String {
+    let mut cause = error;
+    while let Some(source) = cause.source() {
+        cause = source;
+    }
+    cause.to_string()
+}
+
+fn missing(what: impl std::fmt::Display) -> Error {
+    Error::user(SqlState::UNDEFINED_OBJECT, format!("the schema registry has no {what}"))
+}
+
+impl SchemaRegistry {
+    /// Reads `schema.registry` and its kin.
+    pub(crate) fn parse(options: &mut Options<'_>) -> Result<Option<Self>> {
+        let (user, password) = (options.text("schema.registry.username"), options.text("schema.registry.password"));
+        let Some(url) = options.text("schema.registry") else { return Ok(None) };
+        if !url.starts_with("http://") && !url.starts_with("https://") {
+            return Err(invalid("schema.registry", url, "a URL such as 'http://registry:8081'"));
+        }
+        let user = user.map(|u| (u.to_owned(), password.map(str::to_owned)));
+        Ok(Some(SchemaRegistry { url: url.trim_end_matches('/').to_owned(), user }))
+    }
+
+    fn unavailable(&self, why: impl std::fmt::Display) -> Error {
+        Error::new(ErrorKind::Unavailable, SqlState("08001"), format!("the schema registry {} cannot be reached: {why}", self.url))
+    }
+
+    /// A GET, or with a body a POST. `None`: 404.
+    async fn request(&self, path: &[&str], body: Option<Value>) -> Result<Option<Value>> {
+        eddyline_objects::install_tls();
+        let mut url = reqwest::Url::parse(&self.url).map_err(|e| self.unavailable(e))?;
+        // A subject may hold slashes.
+        url.path_segments_mut().map_err(|()| self.unavailable("its URL has no path"))?.pop_if_empty().extend(path);
+        let client = reqwest::Client::builder().timeout(TIMEOUT).build().map_err(|e| self.unavailable(e))?;
+        let mut request = match &body {
+            Some(body) => client.post(url).header("content-type", "application/vnd.schemaregistry.v1+json").body(body.to_string()),
+            None => client.get(url),
+        };
+        if let Some((user, password)) = &self.user {
+            request = request.basic_auth(user, password.as_ref());
+        }
+        let answer = request.send().await.map_err(|e| self.unavailable(root_cause(&e)))?;
+        let status = answer.status();
+        let found: Value = serde_json::from_slice(&answer.bytes().await.map_err(|e| self.unavailable(e))?).unwrap_or_default();
+        let why = found["message"].as_str().unwrap_or(status.canonical_reason().unwrap_or("an error"));
+        match status.as_u16() {
+            404 => Ok(None),
+            200..300 => Ok(Some(found)),
+            409 | 422 if body.is_some() => {
+                Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("the schema registry refuses the schema: {why}")))
+            }
+            code => Err(self.unavailable(format_args!("{code} {why}"))),
+        }
+    }
+
+    /// The schema of an ID; the inner error says that there is none. `kind` is what the schema is if the registry does not say.
+    pub(crate) async fn schema(&self, id: u32, kind: Option<&str>) -> Result<Result<SchemaSource>> {
+        match self.request(&["schemas", "ids", &id.to_string()], None).await? {
+            Some(found) => self.resolve(&found, kind).await,
+            None => Ok(Err(missing(format_args!("schema {id}")))),
+        }
+    }
+
+    /// The newest schema of a subject, with its ID.
+    pub(crate) async fn latest(&self, subject: &str, kind: Option<&str>) -> Result<Option<(u32, SchemaSource)>> {
+        let Some(found) = self.request(&["subjects", subject, "versions", "latest"], None).await? else { return Ok(None) };
+        Ok(Some((self.id_of(&found)?, self.resolve(&found, kind).await??)))
+    }
+
+    /// Adds a schema to a subject, unless it is there, and returns its ID.
+    pub(crate) async fn register(&self, subject: &str, kind: &str, text: &str) -> Result<u32> {
+        // Registries from before other kinds than Avro do not know the field.
+        let body = if kind == "AVRO" { json!({ "schema": text }) } else { json!({ "schema": text, "schemaType": kind }) };
+        self.id_of(&self.request(&["subjects", subject, "versions"], Some(body)).await?.unwrap_or_default())
+    }
+
+    fn id_of(&self, found: &Value) -> Result<u32> {
+        found["id"].as_u64().and_then(|id| u32::try_from(id).ok()).ok_or_else(|| self.unavailable("it answers without the ID of a schema"))
+    }
+
+    /// An answer with all that it refers to, depth first.
+    async fn resolve(&self, found: &Value, kind: Option<&str>) -> Result<Result<SchemaSource>> {
+        let text = |found: &Value| found["schema"].as_str().map(Vec::from).ok_or_else(|| self.unavailable("it answers without a schema"));
+        let references = |found: &Value| found["references"].as_array().into_iter().flatten().rev().cloned().collect::<Vec<_>>();
+        let bytes = text(found)?;
+        let unnamed = kind.filter(|_| !matches!(bytes.trim_ascii_start().first(), Some(b'{' | b'[' | b'"'))).unwrap_or("AVRO");
+        let mut source = SchemaSource::new(found["schemaType"].as_str().unwrap_or(unnamed), bytes);
+        // Those that are being resolved, each with the references that it has left.
+        let (mut open, mut seen) = (vec![(None, references(found))], Vec::new());
+        while let Some((own, left)) = open.last_mut().filter(|_| source.kind != "JSON") {
+            let Some(reference) = left.pop() else {
+                source.references.extend(own.take());
+                open.pop();
+                continue;
+            };
+            let (name, subject) = (reference["name"].as_str().unwrap_or_default(), reference["subject"].as_str().unwrap_or_default());
+            if seen.iter().any(|known| known == name) || seen.len() == MAX_REFERENCES {
+                continue;
+            }
+            seen.push(name.to_owned());
+            let version =
+                reference["version"].as_i64().filter(|version| *version > 0).map_or("latest".to_owned(), |version| version.to_string());
+            let Some(found) = self.request(&["subjects", subject, "versions", &version], None).await? else {
+                return Ok(Err(missing(format_args!("version {version} of subject \"{subject}\", which a schema refers to"))));
+            };
+            open.push((Some((name.to_owned(), text(&found)?)), references(&found)));
+        }
+        Ok(Ok(source))
+    }
+}
+
+/// Names and SQL types of the columns that hold the messages of a topic, by the newest schema of its subject.
+pub async fn registered_columns(spec: &ConnectorSpec) -> Result<Vec<(String, String)>> {
+    let schemas = crate::messages::MessageFormat::parse(spec, 1)?.schemas;
+    let schema = match (schemas.read_location()?, &schemas.registry) {
+        (Some(schema), _) => schema,
+        (None, Some(registry)) => {
+            let subject = format!("{}-value", Options::new(&spec.options).required("topic", "the topic's name")?);
+            let found = registry.latest(&subject, schemas.kind).await?;
+            let hint = "Give the columns of the relation, or register a schema.";
+            found.ok_or_else(|| missing(format_args!("subject \"{subject}\"")).with_hint(hint))?.1
+        }
+        (None, None) => {
+            return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, "the connector has neither schema.registry nor schema.location"));
+        }
+    };
+    let columns = match schemas.kind {
+        None => eddyline_formats::json::json_schema_columns(&schema.bytes)?,
+        Some(_) if schema.kind == "PROTOBUF" => {
+            let schema = ProtobufSchema::parse(&schema)?;
+            schema.columns(schema.find(spec.encode_options.get("message").map(String::as_str))?)
+        }
+        Some(_) => AvroSchema::parse(&schema)?.columns(),
+    };
+    if columns.is_empty() { Err(Error::user(SqlState::INVALID_TABLE_DEFINITION, "the schema has no fields")) } else { Ok(columns) }
+}

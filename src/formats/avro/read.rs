@@ -1,0 +1,306 @@
+//! Avro's binary encoding to rows. Fields match columns by name, so every version of a schema is read by itself; the rest is skipped.
+
+use super::AvroSchema;
+use super::schema::{AvroType, Kind, MAX_DEPTH};
+use crate::convert::{Binding, Datum, Problem, Row, of_record};
+use crate::debezium::{ChangeEvent, Operation};
+use crate::logical::Logical;
+use eddyline_types::{Error, Result, SqlState};
+use std::borrow::Cow;
+
+/// Values that a record may have beyond four per byte: some types take no bytes, and reading must still end.
+const FREE_VALUES: usize = 100_000;
+
+/// A schema and where the fields of its records go.
+#[derive(Debug)]
+pub struct AvroReader {
+    schema: AvroSchema,
+    /// By record, and whether it fills any column.
+    bindings: Vec<(Binding, bool)>,
+    fingerprint: std::sync::OnceLock<u64>,
+}
+
+/// A value that stands for a row, behind its union.
+pub struct AvroRecord<'a> {
+    reader: &'a AvroReader,
+    of: &'a AvroType,
+    bytes: &'a [u8],
+}
+
+#[cold]
+pub(super) fn malformed(what: &str) -> Error {
+    Error::user(SqlState::INVALID_TEXT, format!("invalid Avro data: {what}"))
+}
+
+impl AvroReader {
+    /// For columns of these names.
+    pub fn new(schema: AvroSchema, columns: &[Option<String>]) -> Self {
+        let bind = |record: &super::schema::RecordType| {
+            let names: Vec<&str> = record.fields.iter().map(|field| field.name.as_str()).collect();
+            let fields = record.fields.iter().enumerate();
+            let aliases: Vec<(usize, &str)> = fields.flat_map(|(at, field)| field.aliases.iter().map(move |a| (at, a.as_str()))).collect();
+            let binding = Binding::new(&names, &aliases, columns);
+            let is_used = binding.matched() > 0;
+            (binding, is_used)
+        };
+        AvroReader { bindings: schema.records.iter().map(bind).collect(), schema, fingerprint: Default::default() }
+    }
+
+    /// Whether its values are records, not bare values.
+    pub fn has_records(&self) -> bool {
+        self.schema.root.records().next().is_some()
+    }
+
+    /// Whether records can fill a column.
+    pub fn fills(&self, column: usize) -> bool {
+        self.schema.root.records().any(|record| self.bindings[record].0.source_of(column).is_some())
+    }
+
+    /// A message without the header of the single-object encoding, if it has one.
+    pub(crate) fn single_object<'a>(&self, message: &'a [u8]) -> Result<&'a [u8]> {
+        let Some(([0xc3, 1, named @ ..], body)) = message.split_first_chunk::<10>() else { return Ok(message) };
+        if u64::from_le_bytes(*named) == *self.fingerprint.get_or_init(|| self.schema.fingerprint()) {
+            return Ok(body);
+        }
+        // A bare record can start with the same two bytes.
+        let is_bare = self.length(message).is_ok_and(|length| length == message.len());
+        if is_bare { Ok(message) } else { Err(malformed("the message was written with another schema")) }
+    }
+
+    /// The value at the start of some bytes. `None`: it is null.
+    #[inline]
+    pub fn record<'a>(&'a self, bytes: &'a [u8]) -> Result<Option<AvroRecord<'a>>> {
+        let mut cursor = Cursor::new(&self.schema, bytes);
+        let of = cursor.branch(&self.schema.root)?;
+        Ok((!matches!(of.kind, Kind::Null)).then_some(AvroRecord { reader: self, of, bytes: cursor.rest }))
+    }
+
+    /// The length of that value.
+    pub fn length(&self, bytes: &[u8]) -> Result<usize> {
+        let mut cursor = Cursor::new(&self.schema, bytes);
+        cursor.skip(&self.schema.root, 0).map(|()| bytes.len() - cursor.rest.len())
+    }
+}
+
+impl<'a> AvroRecord<'a> {
+    /// Gives the row the fields, and returns how many bytes follow the record.
+    pub fn fill(&self, row: &mut Row<'_>) -> Result<usize, Problem> {
+        let schema = &self.reader.schema;
+        let mut cursor = Cursor::new(schema, self.bytes);
+        let Kind::Record(record) = self.of.kind else {
+            // A bare value is a message key, or the row of a relation with one column.
+            let mut columns = row.names().iter().enumerate().filter(|(_, name)| name.is_some()).map(|(at, _)| at);
+            let at =
+                if row.is_only_key() { Some(crate::key::only_column(row)?) } else { columns.next().filter(|_| columns.next().is_none()) };
+            cursor.set(self.of, at.ok_or_else(|| of_record(malformed("it is no record")))?, row)?;
+            return Ok(cursor.rest.len());
+        };
+        let (record, (binding, is_used)) = (&schema.records[record], &self.reader.bindings[record]);
+        if !is_used && !row.is_all_key() {
+            let names: Vec<&str> = record.fields.iter().map(|field| field.name.as_str()).collect();
+            return Err(crate::decoder::no_column(&format!("the Avro record {}", record.name), &names));
+        }
+        for (field, uses) in record.fields.iter().zip(&binding.0) {
+            match uses.as_slice() {
+                [only] if only.path.is_empty() && row.wants(only.column) => cursor.set(&field.of, only.column, row)?,
+                all if all.iter().any(|one| row.wants(one.column)) => {
+                    let datum = cursor.datum(&field.of, 0).map_err(|error| row.column(all[0].column).problem(error))?;
+                    row.assign(all, &datum)?;
+                }
+                _ => cursor.skip(&field.of, 0).map_err(of_record)?,
+            }
+        }
+        Ok(cursor.rest.len())
+    }
+
+    /// The same where nothing may follow.
+    #[inline]
+    pub(crate) fn fill_whole(&self, row: &mut Row<'_>) -> Result<(), Problem> {
+        if self.fill(row)? == 0 { Ok(()) } else { Err(of_record(malformed("bytes follow the record"))) }
+    }
+
+    /// The record as a change event of Debezium.
+    pub(crate) fn event(&self) -> Result<ChangeEvent<AvroRecord<'a>>> {
+        let schema = &self.reader.schema;
+        let mut cursor = Cursor::new(schema, self.bytes);
+        let (mut before, mut after, mut op) = (None, None, None);
+        for field in self.of.records().flat_map(|record| &schema.records[record].fields) {
+            let of = cursor.branch(&field.of)?;
+            if field.name == "op" {
+                op = Some(cursor.datum(of, 0)?.to_text()?.into_owned());
+                continue;
+            }
+            let start = cursor.rest;
+            cursor.skip(of, 0)?;
+            let row = AvroRecord { reader: self.reader, of, bytes: &start[..start.len() - cursor.rest.len()] };
+            match (field.name.as_str(), &of.kind) {
+                ("before", Kind::Record(_)) => before = Some(row),
+                ("after", Kind::Record(_)) => after = Some(row),
+                _ => {}
+            }
+        }
+        let operation = Operation::of(op.as_ref().map(String::as_bytes))?;
+        if cursor.rest.is_empty() { Ok(ChangeEvent { operation, before, after }) } else { Err(malformed("bytes follow the record")) }
+    }
+}
+
+/// Consumes a zigzag number.
+#[inline]
+pub(super) fn integer(rest: &mut &[u8]) -> Result<i64> {
+    let mut value = 0u64;
+    for (at, byte) in rest.iter().take(10).enumerate() {
+        value |= u64::from(byte & 0x7f) << (7 * at);
+        if byte & 0x80 == 0 {
+            *rest = &rest[at + 1..];
+            return Ok((value >> 1) as i64 ^ -((value & 1) as i64));
+        }
+    }
+    Err(if rest.len() < 10 { cut() } else { malformed("a number is too long") })
+}
+
+pub(super) fn cut() -> Error {
+    malformed("it ends inside a value")
+}
+
+#[inline]
+pub(super) fn take<'a>(rest: &mut &'a [u8], count: usize) -> Result<&'a [u8]> {
+    rest.split_off(..count).ok_or_else(cut)
+}
+
+/// Consumes a length and so many bytes.
+#[inline]
+pub(super) fn bytes<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8]> {
+    let length = usize::try_from(integer(rest)?).map_err(|_| malformed("a length is negative"))?;
+    take(rest, length)
+}
+
+/// A `bytes` value followed by an `int`.
+pub(crate) fn bytes_and_integer(mut rest: &[u8]) -> Result<(&[u8], i64)> {
+    Ok((bytes(&mut rest)?, integer(&mut rest)?))
+}
+
+struct Cursor<'a> {
+    schema: &'a AvroSchema,
+    rest: &'a [u8],
+    /// Members of arrays, maps and records that may still come.
+    budget: usize,
+}
+
+impl<'a> Cursor<'a> {
+    #[inline]
+    fn new(schema: &'a AvroSchema, rest: &'a [u8]) -> Self {
+        Cursor { schema, rest, budget: rest.len().saturating_mul(4).saturating_add(FREE_VALUES) }
+    }
+
+    /// The type of the next value, behind a union.
+    #[inline]
+    fn branch(&mut self, of: &'a AvroType) -> Result<&'a AvroType> {
+        let Kind::Union(branches) = &of.kind else { return Ok(of) };
+        let at = integer(&mut self.rest)?;
+        usize::try_from(at).ok().and_then(|at| branches.get(at)).ok_or_else(|| malformed("a union has no such type"))
+    }
+
+    fn spend(&mut self, values: usize, depth: usize) -> Result<()> {
+        self.budget = self.budget.checked_sub(values).ok_or_else(|| malformed("it has more values than its bytes can hold"))?;
+        if depth > MAX_DEPTH { Err(malformed("it is nested too deeply")) } else { Ok(()) }
+    }
+
+    /// Calls `member` for each member of an array or map.
+    fn members(&mut self, depth: usize, mut member: impl FnMut(&mut Self) -> Result<()>) -> Result<()> {
+        loop {
+            let count = integer(&mut self.rest)?;
+            if count == 0 {
+                return Ok(());
+            }
+            if count < 0 {
+                // The block's size in bytes.
+                integer(&mut self.rest)?;
+            }
+            self.spend(count.unsigned_abs() as usize, depth)?;
+            (0..count.unsigned_abs()).try_for_each(|_| member(self))?;
+        }
+    }
+
+    fn skip(&mut self, of: &'a AvroType, depth: usize) -> Result<()> {
+        match &self.branch(of)?.kind {
+            Kind::Null | Kind::Union(_) => {}
+            Kind::Boolean => drop(take(&mut self.rest, 1)?),
+            Kind::Int | Kind::Long | Kind::Enum(..) => drop(integer(&mut self.rest)?),
+            Kind::Float => drop(take(&mut self.rest, 4)?),
+            Kind::Double => drop(take(&mut self.rest, 8)?),
+            Kind::Bytes | Kind::Text => drop(bytes(&mut self.rest)?),
+            Kind::Fixed(_, size) => drop(take(&mut self.rest, *size)?),
+            Kind::Array(item) => self.members(depth, |cursor| cursor.skip(item, depth + 1))?,
+            Kind::Map(value) => self.members(depth, |cursor| bytes(&mut cursor.rest).and_then(|_| cursor.skip(value, depth + 1)))?,
+            Kind::Record(at) => {
+                let fields = &self.schema.records[*at].fields;
+                self.spend(fields.len(), depth)?;
+                fields.iter().try_for_each(|field| self.skip(&field.of, depth + 1))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives a column the next value. The commonest types need no [`Datum`].
+    #[inline]
+    fn set(&mut self, of: &'a AvroType, at: usize, row: &mut Row<'_>) -> Result<(), Problem> {
+        let of = self.branch(of).map_err(of_record)?;
+        match (&of.kind, of.logical) {
+            (Kind::Int | Kind::Long, Logical::Plain) => row.set_by(at, |column| column.push_integer(integer(&mut self.rest)?)),
+            (Kind::Text, Logical::Plain) => row.set_text(at, bytes(&mut self.rest).map_err(of_record)?),
+            _ => {
+                let datum = self.datum(of, 0).map_err(|error| row.column(at).problem(error))?;
+                row.set(at, &datum)
+            }
+        }
+    }
+
+    fn datum(&mut self, of: &'a AvroType, depth: usize) -> Result<Datum<'a>> {
+        let of = self.branch(of)?;
+        let rest = &mut self.rest;
+        let physical = match &of.kind {
+            Kind::Null | Kind::Union(_) => Datum::Null,
+            Kind::Boolean => match take(rest, 1)? {
+                [byte @ (0 | 1)] => Datum::Boolean(*byte == 1),
+                _ => return Err(malformed("a boolean is neither 0 nor 1")),
+            },
+            Kind::Int | Kind::Long => Datum::Integer(integer(rest)?),
+            Kind::Float => Datum::Real(f32::from_le_bytes(take(rest, 4)?.try_into().map_err(|_| cut())?)),
+            Kind::Double => Datum::Double(f64::from_le_bytes(take(rest, 8)?.try_into().map_err(|_| cut())?)),
+            Kind::Bytes => Datum::Bytes(bytes(rest)?.into()),
+            Kind::Fixed(_, size) => Datum::Bytes(take(rest, *size)?.into()),
+            Kind::Text => Datum::Text(bytes(rest)?.into()),
+            Kind::Enum(_, symbols) => {
+                let at = integer(rest)?;
+                Datum::Symbol(
+                    usize::try_from(at).ok().and_then(|at| symbols.get(at)).ok_or_else(|| malformed("an enum has no such symbol"))?,
+                    at,
+                )
+            }
+            Kind::Array(item) => {
+                let mut items = Vec::new();
+                self.members(depth, |cursor| cursor.datum(item, depth + 1).map(|item| items.push(item)))?;
+                Datum::List(items)
+            }
+            Kind::Map(value) => {
+                let mut entries = Vec::new();
+                self.members(depth, |cursor| {
+                    let key = str::from_utf8(bytes(&mut cursor.rest)?).map_err(|_| malformed("the key of a map is not UTF-8"))?;
+                    cursor.datum(value, depth + 1).map(|value| entries.push((Cow::Borrowed(key), value)))
+                })?;
+                Datum::Record(entries)
+            }
+            Kind::Record(at) => {
+                let fields = &self.schema.records[*at].fields;
+                self.spend(fields.len(), depth)?;
+                Datum::Record(
+                    fields
+                        .iter()
+                        .map(|field| Ok((field.name.as_str().into(), self.datum(&field.of, depth + 1)?)))
+                        .collect::<Result<_>>()?,
+                )
+            }
+        };
+        of.logical.apply(physical)
+    }
+}

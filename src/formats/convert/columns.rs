@@ -1,0 +1,318 @@
+//! Rows being decoded.
+//!
+//! Invariant between rows: every column holds exactly [`Columns::rows`] values. All that a decoder knows of one row is in its [`Row`], so
+//! nothing can leak into the next one.
+
+use super::fields::is_same_folded;
+use super::{Column, Datum, FieldUse, Problem};
+use crate::debezium::Placeholder;
+use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
+use arrow::datatypes::SchemaRef;
+use eddyline_protocol::catalog::schema_of;
+use eddyline_protocol::connector::action;
+use eddyline_protocol::{ColumnDef, ConnectorSpec};
+use eddyline_types::value_text::TextColumn;
+use eddyline_types::{Error, Result, SqlState};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Values of a DEFAULT that are computed at once.
+const DEFAULT_ROWS: usize = 128;
+
+/// Evaluates a column's DEFAULT so many times.
+pub type DefaultValues = Arc<dyn Fn(usize) -> Result<ArrayRef> + Send + Sync>;
+
+/// By column name.
+pub type Defaults = BTreeMap<String, DefaultValues>;
+
+/// A column and its part in the row.
+struct Slot {
+    column: Column,
+    is_key: bool,
+    /// Its bit in [`action::keeping`], or 0.
+    kept_bit: u64,
+    default: Option<DefaultValues>,
+    /// Values of the default that are not used yet, as text.
+    unused: Vec<Option<String>>,
+}
+
+impl Slot {
+    fn push_default(&mut self) -> Result<()> {
+        let Some(default) = &self.default else { return self.column.push_null() };
+        if self.unused.is_empty() {
+            let values = default(DEFAULT_ROWS)?;
+            let texts = TextColumn::new(values.as_ref());
+            self.unused = (0..values.len()).rev().map(|row| values.is_valid(row).then(|| texts.text(row))).collect();
+        }
+        self.column.push(&self.unused.pop().flatten().as_deref().map_or(Datum::Null, Datum::text))
+    }
+}
+
+/// See the module's documentation.
+pub struct Columns {
+    schema: SchemaRef,
+    slots: Vec<Slot>,
+    /// The names by which fields find the columns; none for those that records do not fill.
+    names: Vec<Option<String>>,
+    has_paths: bool,
+    rows: usize,
+    /// Empty while all rows are [`action::PUT`].
+    actions: Vec<i64>,
+}
+
+impl Columns {
+    /// Empty columns.
+    pub fn new(definitions: &[ColumnDef], defaults: &Defaults) -> Self {
+        let slot = |of: &ColumnDef| Slot {
+            column: Column::new(of),
+            is_key: false,
+            kept_bit: 0,
+            default: defaults.get(&of.name).cloned(),
+            unused: Vec::new(),
+        };
+        Columns {
+            schema: schema_of(definitions),
+            slots: definitions.iter().map(slot).collect(),
+            names: definitions.iter().map(|of| Some(of.name.clone())).collect(),
+            has_paths: definitions.iter().any(|of| of.name.contains('.')),
+            rows: 0,
+            actions: Vec::new(),
+        }
+    }
+
+    /// The columns of a connector, with its key. Those in `metadata` are not filled from records.
+    pub fn of_source(spec: &ConnectorSpec, defaults: &Defaults, metadata: &[usize]) -> Self {
+        let mut columns = Columns::new(&spec.columns, defaults);
+        spec.key.iter().for_each(|at| columns.slots[*at].is_key = true);
+        spec.keepable_columns().enumerate().for_each(|(bit, (at, _))| columns.slots[at].kept_bit = 1 << bit);
+        metadata.iter().for_each(|at| columns.names[*at] = None);
+        columns
+    }
+
+    /// Complete rows.
+    pub fn rows(&self) -> usize {
+        self.rows
+    }
+
+    /// For [`super::Binding::new`].
+    pub fn names(&self) -> &[Option<String>] {
+        &self.names
+    }
+
+    /// Appends the row that `fill` gives values, or nothing if it fails. Columns without a value get their default.
+    #[inline]
+    pub fn append<E: From<Problem>>(&mut self, fill: impl FnOnce(&mut Row<'_>) -> Result<(), E>) -> Result<(), E> {
+        let Columns { slots, names, has_paths, rows, .. } = self;
+        let mut row = Row { slots, names, has_paths: *has_paths, index: *rows, action: action::PUT, only_key: false, placeholder: None };
+        let filled = fill(&mut row).and_then(|()| Ok(row.complete()?));
+        let action = row.action;
+        if filled.is_err() {
+            self.truncate(self.rows);
+            return filled;
+        }
+        if action != action::PUT || !self.actions.is_empty() {
+            self.actions.resize(self.rows, action::PUT);
+            self.actions.push(action);
+        }
+        self.rows += 1;
+        Ok(())
+    }
+
+    /// Keeps so many rows.
+    pub(crate) fn truncate(&mut self, rows: usize) {
+        self.slots.iter_mut().for_each(|slot| slot.column.truncate(rows));
+        self.actions.truncate(rows);
+        self.rows = rows;
+    }
+
+    /// Whether the last two rows have the same key.
+    pub(crate) fn repeats_key(&self) -> bool {
+        self.slots.iter().filter(|slot| slot.is_key).all(|slot| slot.column.values.are_equal(self.rows - 2, self.rows - 1))
+    }
+
+    /// The rows as a batch; the columns are empty again.
+    pub fn finish(&mut self) -> Result<RecordBatch> {
+        self.finish_changes().map(|(rows, _)| rows)
+    }
+
+    /// The same with each row's [`action`], unless all are [`action::PUT`].
+    pub fn finish_changes(&mut self) -> Result<(RecordBatch, Option<Vec<i64>>)> {
+        let options = RecordBatchOptions::new().with_row_count(Some(std::mem::take(&mut self.rows)));
+        // `now()` must not grow old.
+        self.slots.iter_mut().for_each(|slot| slot.unused.clear());
+        let arrays = self.slots.iter_mut().map(|slot| slot.column.finish()).collect::<Result<Vec<_>>>()?;
+        let actions = Some(std::mem::take(&mut self.actions)).filter(|actions| !actions.is_empty());
+        Ok((RecordBatch::try_new_with_options(self.schema.clone(), arrays, &options)?, actions))
+    }
+}
+
+/// The row that is being decoded. Of two values for a column the last one counts.
+pub struct Row<'a> {
+    slots: &'a mut [Slot],
+    names: &'a [Option<String>],
+    has_paths: bool,
+    index: usize,
+    action: i64,
+    /// Only key columns without a value are wanted.
+    only_key: bool,
+    placeholder: Option<Placeholder>,
+}
+
+impl<'a> Row<'a> {
+    /// See [`Columns::names`].
+    #[inline]
+    pub fn names(&self) -> &'a [Option<String>] {
+        self.names
+    }
+
+    /// Whether a column's name has a dot.
+    #[inline]
+    pub(crate) fn has_paths(&self) -> bool {
+        self.has_paths
+    }
+
+    /// A column.
+    #[inline]
+    pub fn column(&self, at: usize) -> &Column {
+        &self.slots[at].column
+    }
+
+    /// Whether a column has its value.
+    #[inline]
+    pub fn has(&self, at: usize) -> bool {
+        self.slots[at].column.len() > self.index
+    }
+
+    /// Whether a value for a column is of use.
+    #[inline]
+    pub fn wants(&self, at: usize) -> bool {
+        !self.only_key || self.slots[at].is_key && !self.has(at)
+    }
+
+    /// The column of a name, and whether the case is the same. Fields mostly come in the order of the columns, so `hint` is tried first.
+    #[inline]
+    pub(crate) fn find(&self, name: &str, hint: usize) -> Option<(usize, bool)> {
+        if self.names.get(hint).is_some_and(|known| known.as_deref() == Some(name)) {
+            return Some((hint, true));
+        }
+        let exact = self.names.iter().position(|known| known.as_deref() == Some(name)).map(|at| (at, true));
+        exact.or_else(|| Some((self.names.iter().position(|known| known.as_ref().is_some_and(|k| is_same_folded(name, k)))?, false)))
+    }
+
+    /// Gives a column its value by one of [`Column`]'s methods.
+    #[inline]
+    pub(crate) fn set_by(&mut self, at: usize, push: impl FnOnce(&mut Column) -> Result<()>) -> Result<(), Problem> {
+        let column = &mut self.slots[at].column;
+        if column.len() > self.index {
+            column.truncate(self.index);
+        }
+        push(column).map_err(|error| column.problem(error))
+    }
+
+    /// Gives a column its value.
+    pub fn set(&mut self, at: usize, datum: &Datum<'_>) -> Result<(), Problem> {
+        if self.placeholder.as_ref().is_some_and(|placeholder| placeholder.is(datum)) {
+            return self.keep(at);
+        }
+        self.set_by(at, |column| column.push(datum))
+    }
+
+    /// The same for [`Datum::Text`].
+    #[inline]
+    pub fn set_text(&mut self, at: usize, text: &[u8]) -> Result<(), Problem> {
+        if self.placeholder.as_ref().is_some_and(|placeholder| placeholder.is_text(text)) {
+            return self.keep(at);
+        }
+        self.set_by(at, |column| column.push_text(text))
+    }
+
+    /// Gives a field's value to the columns that use it.
+    pub fn assign(&mut self, uses: &[FieldUse], datum: &Datum<'_>) -> Result<(), Problem> {
+        for FieldUse { column, path } in uses {
+            if !self.wants(*column) {
+                continue;
+            }
+            if path.is_empty() || self.placeholder.as_ref().is_some_and(|placeholder| placeholder.is(datum)) {
+                self.set(*column, datum)?;
+            } else if let Some(below) = datum.at(path).map_err(|error| self.column(*column).problem(error))? {
+                self.set(*column, &below)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The column keeps its stored value.
+    #[cold]
+    fn keep(&mut self, at: usize) -> Result<(), Problem> {
+        let bit = self.slots[at].kept_bit;
+        self.action = action::keeping(action::kept(self.action) | bit);
+        self.set_by(at, |column| {
+            if bit == 0 {
+                let error = Error::user(SqlState::DATA_EXCEPTION, "the change event leaves out the value, and this column cannot keep it");
+                return Err(error.with_hint("Set REPLICA IDENTITY FULL on the source table."));
+            }
+            column.push_blank();
+            Ok(())
+        })
+    }
+
+    /// Values equal to this one stand for "unchanged".
+    pub(crate) fn expect_placeholder(&mut self, placeholder: Placeholder) {
+        self.placeholder = Some(placeholder);
+    }
+
+    /// Whether a placeholder is expected.
+    #[inline]
+    pub(crate) fn has_placeholder(&self) -> bool {
+        self.placeholder.is_some()
+    }
+
+    /// Makes the row a delete, of which only the key is read.
+    pub(crate) fn delete(&mut self) {
+        (self.action, self.only_key) = (action::DELETE, true);
+    }
+
+    /// Makes the row delete all others.
+    pub(crate) fn truncate_table(&mut self) {
+        self.action = action::TRUNCATE;
+    }
+
+    /// Key columns without a value.
+    pub(crate) fn missing_key(&self) -> impl Iterator<Item = usize> {
+        (0..self.slots.len()).filter(|at| self.slots[*at].is_key && !self.has(*at))
+    }
+
+    /// From here on only the missing key columns are read.
+    pub(crate) fn want_only_key(&mut self) {
+        (self.only_key, self.placeholder) = (true, None);
+    }
+
+    /// Takes back the only key column's value.
+    pub(crate) fn clear_key(&mut self) {
+        if let Some(slot) = self.slots.iter_mut().find(|slot| slot.is_key) {
+            slot.column.truncate(self.index);
+        }
+    }
+
+    /// Whether only the key is read.
+    pub(crate) fn is_only_key(&self) -> bool {
+        self.only_key
+    }
+
+    /// Whether a record may fill no column: the message key has all that is needed.
+    pub(crate) fn is_all_key(&self) -> bool {
+        self.only_key || self.slots.iter().zip(self.names).all(|(slot, name)| slot.is_key || name.is_none())
+    }
+
+    #[inline]
+    fn complete(&mut self) -> Result<(), Problem> {
+        for slot in self.slots.iter_mut().filter(|slot| slot.column.len() == self.index) {
+            match self.action {
+                action::DELETE if slot.is_key => slot.column.push_null().map_err(|error| slot.column.problem(error))?,
+                action::DELETE | action::TRUNCATE => slot.column.push_blank(),
+                _ => slot.push_default().map_err(|error| slot.column.problem(error))?,
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,48 @@
+//! The conversion layer: from an outside value with its logical type to a SQL value, for every way in.
+//!
+//! Text goes through the input functions of INSERT. Lengths, precisions, enum labels, NOT NULL and defaults apply. A row is appended whole
+//! or not at all.
+//!
+//! Reading order: `datum` (outside values), `column` (the rules), `nested` (arrays, maps and structs), `document` (values as JSON),
+//! `columns` (rows), `fields` (which field fills which column), [`from_arrow`], `values` (buffers), `fast` (shortcuts for common text).
+
+mod column;
+mod columns;
+mod datum;
+mod document;
+mod fast;
+mod fields;
+pub mod from_arrow;
+mod nested;
+#[cfg(test)]
+mod tests;
+mod values;
+
+pub use column::Column;
+pub use columns::{Columns, DefaultValues, Defaults, Row};
+pub use datum::{Datum, MICROS_PER_DAY, Ticks};
+pub use fields::{Binding, FieldUse, match_name};
+pub use values::{of_micros, timestamps};
+
+use eddyline_types::Error;
+use std::borrow::Cow;
+
+/// Why a record is no row, and the column that it fails at.
+pub type Problem = (Error, Option<String>);
+
+/// Bytes of a value that an error message shows.
+const SHOWN_BYTES: usize = 100;
+
+/// A problem of the record as a whole.
+pub fn of_record(error: Error) -> Problem {
+    (error, None)
+}
+
+/// Text for a message: valid UTF-8 without zero bytes, cut.
+pub fn shown(value: &[u8]) -> Cow<'_, str> {
+    if value.len() <= SHOWN_BYTES && !value.contains(&0) {
+        return String::from_utf8_lossy(value);
+    }
+    let cut = String::from_utf8_lossy(&value[..value.len().min(SHOWN_BYTES)]).replace('\0', "\\0");
+    Cow::Owned(if value.len() > SHOWN_BYTES { format!("{}...", cut.trim_end_matches('\u{fffd}')) } else { cut })
+}

@@ -1,0 +1,91 @@
+//! Nested values into arrays, maps and structs. Their members follow the rules of `column`.
+
+use super::from_arrow::{self, Origin};
+use super::values::{Values, end};
+use super::{Column, Datum, match_name};
+use eddyline_types::value_parse::parse_column;
+use eddyline_types::{Error, Result, SqlState, map};
+use std::borrow::Cow;
+
+impl Column {
+    /// JSON, or PostgreSQL's literal.
+    pub(super) fn push_nested_text(&mut self, text: &str) -> Result<()> {
+        let opener = if self.items().is_some() && map::parts(&self.data_type).is_none() { '[' } else { '{' };
+        if text.trim_start().starts_with(opener)
+            && let Ok(json) = Datum::parse_json(text)
+        {
+            return self.push_nested(&json);
+        }
+        let parsed = parse_column(&self.data_type, &[Some(text)])?;
+        let read = from_arrow::reader(&parsed, Origin::Own)?;
+        self.push(&read(0))
+    }
+
+    pub(super) fn push_nested(&mut self, datum: &Datum<'_>) -> Result<()> {
+        let rows = self.len();
+        let members = match datum {
+            _ if !self.data_type.is_nested() => Err(self.mismatch(datum)),
+            Datum::Json(_) => datum.clone().expanded().and_then(|members| self.push_members(&members)),
+            members => self.push_members(members),
+        };
+        members.inspect_err(|_| self.truncate(rows))?;
+        self.pushed()
+    }
+
+    fn push_members(&mut self, datum: &Datum<'_>) -> Result<()> {
+        let is_map = map::parts(&self.data_type).is_some();
+        match (&mut self.values, datum) {
+            (Values::List(ends, pairs), Datum::Record(fields)) if is_map => {
+                fields.iter().try_for_each(|(key, value)| pairs.push_pair(&Datum::text(key), value))?;
+                ends.push(end(pairs.len())?);
+            }
+            // Avro and JSON have no other form for keys that are not strings.
+            (Values::List(ends, pairs), Datum::List(items)) if is_map => {
+                for item in items {
+                    match item.clone().expanded()? {
+                        Datum::List(pair) if pair.len() == 2 => pairs.push_pair(&pair[0], &pair[1])?,
+                        Datum::Record(pair) if pair.len() == 2 => {
+                            let key = usize::from(pair[1].0 == "key");
+                            pairs.push_pair(&pair[key].1, &pair[1 - key].1)?;
+                        }
+                        other => return Err(other.mismatch("(key, value)")),
+                    }
+                }
+                ends.push(end(pairs.len())?);
+            }
+            (Values::List(ends, column), Datum::List(items)) => {
+                items.iter().try_for_each(|item| column.push(item))?;
+                ends.push(end(column.len())?);
+            }
+            (Values::Struct(columns), Datum::Record(fields)) => push_fields(columns, fields)?,
+            (Values::Struct(columns), Datum::List(items)) if items.len() == columns.len() => {
+                columns.iter_mut().zip(items).try_for_each(|(column, item)| column.push(item))?;
+            }
+            _ => return Err(self.mismatch(datum)),
+        }
+        Ok(())
+    }
+
+    fn push_pair(&mut self, key: &Datum<'_>, value: &Datum<'_>) -> Result<()> {
+        match &mut self.values {
+            _ if *key == Datum::Null => return Err(Error::user(SqlState::NULL_NOT_ALLOWED, "map keys must not be NULL")),
+            Values::Struct(parts) => parts.iter_mut().zip([key, value]).try_for_each(|(part, datum)| part.push(datum))?,
+            _ => return Err(Error::internal("a map without pairs")),
+        }
+        self.pushed()
+    }
+}
+
+/// Fields match by name. A missing one is NULL, unless all are missing.
+fn push_fields(columns: &mut [Column], fields: &[(Cow<'_, str>, Datum<'_>)]) -> Result<()> {
+    // Of equal names the last one counts.
+    let names: Vec<&str> = fields.iter().rev().map(|(name, _)| name.as_ref()).collect();
+    let mut is_any_found = fields.is_empty();
+    for column in columns {
+        let found = match_name(&names, &column.name);
+        is_any_found |= found.is_some();
+        let pushed = column.push(found.map_or(&Datum::Null, |at| &fields[fields.len() - 1 - at].1));
+        pushed.map_err(|error| error.context(format_args!("field \"{}\"", column.name)))?;
+    }
+    if is_any_found { Ok(()) } else { Err(Error::user(SqlState::INVALID_TEXT, "the object has none of the struct's fields")) }
+}

@@ -1,0 +1,133 @@
+//! How a CSV file starts: its line ends, its delimiter, and its header, which may follow a title.
+
+use super::{CsvDecoder, CsvFormat, DELIMITERS, Split, delimiter_hint};
+use eddyline_types::{Error, SqlState};
+
+/// Lines in which a header is looked for.
+const TITLE_LINES: usize = 20;
+
+/// What the user has said of the files.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct CsvOptions {
+    /// How they are written. The line end is found in each file.
+    pub format: CsvFormat,
+    /// Whether the delimiter was given. If not, the header tells it.
+    pub has_delimiter: bool,
+    /// Whether the first record holds data.
+    pub without_header: bool,
+    /// Lines before the header or the first record.
+    pub skip_lines: usize,
+}
+
+/// What is at the start of a file.
+pub enum CsvStart {
+    /// The records begin after so many bytes and lines.
+    Found {
+        /// Knows the header.
+        decoder: CsvDecoder,
+        /// Before the first record.
+        bytes: usize,
+        /// Before the first record.
+        lines: u64,
+    },
+    /// More of the file is needed.
+    Incomplete,
+    /// It has no header for these columns. The position is where one should be.
+    Bad(Error, usize, u64),
+}
+
+impl CsvOptions {
+    /// Reads the start of a file. `last`: `head` is all of it.
+    pub fn open(&self, head: &[u8], last: bool, columns: &[Option<String>]) -> CsvStart {
+        let mut format = CsvFormat { newline: crate::transcode::newline(head, Some(self.format.quote)), ..self.format.clone() };
+        let (mut bytes, mut lines) = (0, 0);
+        let mut has_delimiter = self.has_delimiter;
+        for line in head.split_inclusive(|byte| *byte == format.newline) {
+            match line.trim_ascii_end() {
+                _ if !last && !line.ends_with(&[format.newline]) => return CsvStart::Incomplete,
+                // Excel's way to name the delimiter.
+                [b's', b'e', b'p', b'=', delimiter] if bytes == 0 && !has_delimiter => {
+                    (format.delimiter, has_delimiter) = (*delimiter, true)
+                }
+                _ if (lines as usize) < self.skip_lines => {}
+                [] if !self.without_header => {}
+                _ => break,
+            }
+            (bytes, lines) = (bytes + line.len(), lines + 1);
+        }
+        if bytes == head.len() && !last {
+            return CsvStart::Incomplete;
+        }
+        if self.without_header || bytes == head.len() {
+            return CsvStart::Found { decoder: CsvDecoder::new(format, columns), bytes, lines };
+        }
+        let search = Search { head, last, columns, format, has_delimiter };
+        search.header(bytes, lines)
+    }
+}
+
+struct Search<'a> {
+    head: &'a [u8],
+    last: bool,
+    columns: &'a [Option<String>],
+    format: CsvFormat,
+    has_delimiter: bool,
+}
+
+impl Search<'_> {
+    /// The record at a position as a header.
+    fn attempt(&self, at: usize, delimiter: u8) -> (CsvDecoder, Split) {
+        let mut decoder = CsvDecoder::new(CsvFormat { delimiter, ..self.format.clone() }, &[]);
+        let split = decoder.split(&self.head[at..], self.last);
+        if let Split::Record { .. } = split {
+            decoder.take_header(&self.head[at..], self.columns);
+        }
+        (decoder, split)
+    }
+
+    /// With the delimiter that names most columns.
+    fn best(&self, at: usize) -> (CsvDecoder, Split) {
+        let others = DELIMITERS.into_iter().filter(|other| !self.has_delimiter && *other != self.format.quote);
+        let better =
+            |best: (CsvDecoder, Split), next: (CsvDecoder, Split)| if next.0.mapping.len() > best.0.mapping.len() { next } else { best };
+        others.map(|delimiter| self.attempt(at, delimiter)).fold(self.attempt(at, self.format.delimiter), better)
+    }
+
+    fn header(&self, first: usize, first_line: u64) -> CsvStart {
+        let (mut at, mut line) = (first, first_line);
+        for _ in 0..TITLE_LINES {
+            let (decoder, split) = self.best(at);
+            // A later line has to name most columns: otherwise it may be data.
+            let least = if at == first { 1 } else { self.columns.iter().flatten().count().min(decoder.width) / 2 + 1 };
+            match split {
+                Split::Record { len, lines } if decoder.mapping.len() >= least && !(at == first && self.is_title(&decoder, at + len)) => {
+                    return CsvStart::Found { decoder, bytes: at + len, lines: line + lines };
+                }
+                Split::Incomplete if at == first => return CsvStart::Incomplete,
+                Split::Record { len, lines } | Split::Malformed { len, lines, .. } if at + len < self.head.len() => {
+                    (at, line) = (at + len, line + lines);
+                }
+                Split::Record { .. } | Split::Malformed { .. } | Split::Incomplete => break,
+            }
+        }
+        CsvStart::Bad(self.no_header(first), first, first_line)
+    }
+
+    /// A title can be the name of a column. Then the next line names more of them.
+    fn is_title(&self, first: &CsvDecoder, next: usize) -> bool {
+        first.mapping.len() == 1 && first.header.iter().filter(|name| !name.is_empty()).count() == 1 && self.best(next).0.mapping.len() > 1
+    }
+
+    fn no_header(&self, at: usize) -> Error {
+        let (decoder, split) = self.attempt(at, self.format.delimiter);
+        let error = match split {
+            Split::Malformed { why, .. } => Error::user(SqlState::BAD_COPY_FORMAT, format!("malformed header: {why}")),
+            Split::Record { .. } | Split::Incomplete => Error::user(SqlState::BAD_COPY_FORMAT, "the header names none of the columns")
+                .with_detail(format!("It has \"{}\".", crate::convert::shown(decoder.header.join("\", \"").as_bytes()))),
+        };
+        match DELIMITERS.into_iter().find(|other| !self.attempt(at, *other).0.mapping.is_empty()) {
+            Some(other) => error.with_hint(delimiter_hint(other)),
+            None => error.with_hint("After ENCODE CSV, write header = 'false' if the file has no header, or set delimiter or skip_lines."),
+        }
+    }
+}

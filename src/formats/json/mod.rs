@@ -1,0 +1,316 @@
+//! JSON objects as rows.
+//!
+//! The parser is strict (RFC 8259) and keeps slices of the text instead of building values. Keys match exactly first, then without regard
+//! to case. Unknown keys are ignored, and of duplicate keys the last one counts, as in `jsonb`.
+//!
+//! Reading order: this file, `connect` (Kafka Connect's schemas), `untyped` (values without a schema), [`split`] (records of a file),
+//! `schema` (JSON Schema).
+
+mod connect;
+mod schema;
+pub mod split;
+mod untyped;
+
+pub use schema::json_schema_columns;
+pub(crate) use untyped::Producer;
+pub use untyped::{BinaryMode, DecimalMode, JsonOptions};
+
+use crate::convert::{Datum, Problem, Row, of_record};
+use connect::ConnectType;
+use eddyline_types::json::scan::{Scanner, Value, syntax};
+use eddyline_types::sql_types::JSONB;
+use eddyline_types::{Error, Result, SqlState};
+use std::sync::Arc;
+
+/// Connect schemas that stay parsed: those of keys and values, before and after a change.
+const CACHED_SCHEMAS: usize = 8;
+
+/// Reads the records of one source.
+#[derive(Default)]
+pub struct JsonReader {
+    options: JsonOptions,
+    schemas: Vec<(String, Arc<ConnectType>)>,
+}
+
+/// A JSON value, and what is known of how to read it.
+#[derive(Clone)]
+pub struct JsonRecord<'a> {
+    pub(crate) text: &'a str,
+    pub(crate) schema: Option<Arc<ConnectType>>,
+    pub(crate) producer: Producer,
+    options: JsonOptions,
+}
+
+impl JsonReader {
+    /// With the options after ENCODE JSON.
+    pub fn new(options: JsonOptions) -> Self {
+        JsonReader { options, schemas: Vec::new() }
+    }
+
+    /// A message without its byte order mark and Kafka Connect's envelope. `None`: the envelope holds a tombstone.
+    ///
+    /// `names` are the columns. If they ask for nothing but `schema` and `payload`, the envelope itself is the row.
+    #[inline]
+    pub fn open<'a>(&mut self, bytes: &'a [u8], names: &[Option<String>]) -> Result<Option<JsonRecord<'a>>> {
+        let text = text(bytes)?;
+        let mut record = JsonRecord { text, schema: None, producer: Producer::Any, options: self.options };
+        let start = text.as_bytes().trim_ascii_start().strip_prefix(b"{").unwrap_or_default().trim_ascii_start();
+        if !start.starts_with(b"\"schema\"") && !start.starts_with(b"\"payload\"") {
+            return Ok(Some(record));
+        }
+        let is_outer = |name: &String| matches!(name.split('.').next(), Some("schema" | "payload"));
+        let mut members = [None; 2];
+        let mut has_others = !names.is_empty() && names.iter().flatten().all(is_outer);
+        let mut scanner = Scanner::new(text);
+        scanner.each_field(
+            |e| e,
+            |key, value, raw| {
+                match ["schema", "payload"].iter().position(|name| *name == key) {
+                    Some(at) => members[at] = Some((value, raw)),
+                    None => has_others = true,
+                }
+                Ok(())
+            },
+        )?;
+        let schema = match members {
+            [Some((Value::Object(schema), _)), Some(_)] if !has_others => Some(self.schema(schema)).filter(|schema| schema.is_declared),
+            // What Debezium writes as a tombstone, and Kafka Connect for data without a schema.
+            [Some((Value::Null, _)), Some((Value::Null | Value::Object(_), _))] if !has_others => None,
+            _ => return Ok(Some(record)),
+        };
+        if schema.is_none() && matches!(members[0], Some((Value::Object(_), _))) {
+            return Ok(Some(record));
+        }
+        scanner.end()?;
+        record.schema = schema;
+        Ok(members[1].filter(|(value, _)| *value != Value::Null).map(|(_, text)| JsonRecord { text, ..record }))
+    }
+
+    pub(crate) fn schema(&mut self, text: &str) -> Arc<ConnectType> {
+        if let Some((_, known)) = self.schemas.iter().find(|(known, _)| known == text) {
+            return known.clone();
+        }
+        let schema = Arc::new(ConnectType::of(&serde_json::from_str(text).unwrap_or_default()));
+        self.schemas.truncate(CACHED_SCHEMAS - 1);
+        self.schemas.insert(0, (text.to_owned(), schema.clone()));
+        schema
+    }
+}
+
+impl JsonRecord<'_> {
+    /// Gives the row the object's fields.
+    pub fn fill(&self, row: &mut Row<'_>) -> Result<(), Problem> {
+        let mut scanner = Scanner::new(self.text);
+        if scanner.peek() != Some(b'{') {
+            // Says what is wrong with the text first, if it is no JSON at all.
+            let error = scanner.value(0).and_then(|_| scanner.end()).err();
+            return Err(of_record(error.unwrap_or_else(|| syntax("a record must hold one JSON object"))));
+        }
+        self.fields(&mut scanner, row, self.schema.as_deref(), "")?;
+        scanner.end().map_err(of_record)
+    }
+
+    /// The keys of the object, as far as it is well-formed.
+    pub fn keys(&self) -> Vec<String> {
+        let (mut keys, mut scanner) = (Vec::new(), Scanner::new(self.text));
+        if scanner.peek() == Some(b'{') {
+            // What is wrong with it is said when it is read.
+            let _ = scanner.each_field(
+                |e| e,
+                |key, _, _| {
+                    keys.push(key.into_owned());
+                    Ok(())
+                },
+            );
+        }
+        keys
+    }
+
+    /// Gives one column the whole value.
+    pub(crate) fn fill_column(&self, row: &mut Row<'_>, at: usize) -> Result<(), Problem> {
+        let mut scanner = Scanner::new(self.text);
+        let value = scanner.value(0).and_then(|value| scanner.end().map(|()| value)).map_err(of_record)?;
+        self.set(row, at, value, self.schema.as_deref())
+    }
+
+    /// The fields of the object that is next, for the columns whose names start with `prefix`.
+    fn fields(&self, scanner: &mut Scanner<'_>, row: &mut Row<'_>, schema: Option<&ConnectType>, prefix: &str) -> Result<(), Problem> {
+        let is_plain =
+            schema.is_none() && self.producer == Producer::Any && self.options == JsonOptions::default() && !row.has_placeholder();
+        let (mut hint, mut position) = (0, 0);
+        scanner.each_field(of_record, |key, value, _| {
+            let declared = schema.and_then(|schema| schema.field(&key, position)).map(Arc::as_ref);
+            position += 1;
+            let found = if prefix.is_empty() { row.find(&key, hint) } else { row.find(&format!("{prefix}{key}"), hint) };
+            if let Some((at, is_exact)) = found {
+                hint = at + 1;
+                match value {
+                    _ if !row.wants(at) || !is_exact && row.has(at) => {}
+                    Value::Number(text) if is_plain => row.set_by(at, |column| column.push_number(text))?,
+                    Value::Text(text, false) if is_plain && !matches!(*row.column(at).data_type(), JSONB) => {
+                        row.set_by(at, |column| column.push_str(text))?;
+                    }
+                    _ => self.set(row, at, value, declared)?,
+                }
+            }
+            if row.has_paths() { self.below(row, &format!("{prefix}{key}."), value, declared) } else { Ok(()) }
+        })
+    }
+
+    /// The columns whose names lead into a value.
+    fn below(&self, row: &mut Row<'_>, prefix: &str, value: Value<'_>, schema: Option<&ConnectType>) -> Result<(), Problem> {
+        let is_below =
+            |name: &Option<String>| name.as_ref().and_then(|name| name.get(..prefix.len())).is_some_and(|s| s.eq_ignore_ascii_case(prefix));
+        let mut columns = row.names().iter().enumerate().filter(|(_, name)| is_below(name)).map(|(at, _)| at).peekable();
+        match value {
+            Value::Object(text) if columns.peek().is_some() => self.fields(&mut Scanner::new(text), row, schema, prefix),
+            Value::Null => columns.try_for_each(|at| if row.wants(at) && !row.has(at) { row.set(at, &Datum::Null) } else { Ok(()) }),
+            _ => Ok(()),
+        }
+    }
+
+    fn set(&self, row: &mut Row<'_>, at: usize, value: Value<'_>, schema: Option<&ConnectType>) -> Result<(), Problem> {
+        let column = row.column(at);
+        let datum = Datum::of_json(value).and_then(|datum| match schema {
+            Some(schema) => Ok(untyped::as_document(schema.apply(datum)?, column, self.producer)),
+            None => self.options.interpret(datum, column, self.producer),
+        });
+        let datum = datum.map_err(|error| column.problem(error))?;
+        row.set(at, &datum)
+    }
+}
+
+impl<'a> JsonRecord<'a> {
+    /// A value inside this one.
+    pub(crate) fn member(&self, text: &'a str, schema: Option<Arc<ConnectType>>) -> Self {
+        JsonRecord { text, schema, ..*self }
+    }
+}
+
+/// Bytes as text, without a byte order mark.
+#[inline]
+pub fn text(bytes: &[u8]) -> Result<&str> {
+    std::str::from_utf8(bytes.strip_prefix(crate::transcode::BYTE_ORDER_MARK).unwrap_or(bytes))
+        .map_err(|e| Error::user(SqlState("22021"), format!("invalid byte sequence for encoding \"UTF8\" at byte {}", e.valid_up_to() + 1)))
+}
+
+/// Calls `take` with each element of the array that is next, and with its text.
+pub fn each_item<'a>(scanner: &mut Scanner<'a>, mut take: impl FnMut(Value<'a>, std::ops::Range<usize>) -> Result<()>) -> Result<()> {
+    scanner.peek();
+    scanner.at += 1;
+    let mut is_over = scanner.peek() == Some(b']');
+    while !is_over {
+        scanner.peek();
+        let start = scanner.at;
+        let value = scanner.value(0)?;
+        take(value, start..scanner.at)?;
+        match scanner.peek() {
+            Some(b',') => scanner.at += 1,
+            Some(b']') => is_over = true,
+            _ => return Err(scanner.unexpected("\",\" or \"]\"")),
+        }
+    }
+    scanner.at += 1;
+    Ok(())
+}
+
+/// The elements of an array as they are written. Any other value is its own only element.
+pub fn elements(text: &str) -> Result<Vec<&str>> {
+    let mut scanner = Scanner::new(text);
+    if scanner.peek() != Some(b'[') {
+        return Ok(vec![text]);
+    }
+    let mut elements = Vec::new();
+    each_item(&mut scanner, |_, range| {
+        elements.push(&text[range]);
+        Ok(())
+    })?;
+    scanner.end().map(|()| elements)
+}
+
+/// The values of some fields of an object, as they are written; those that are null or missing are `None`.
+pub fn raw_fields<'a, const N: usize>(text: &'a str, names: [&str; N]) -> Result<[Option<&'a str>; N]> {
+    let mut found = [None; N];
+    let mut scanner = Scanner::new(text);
+    if scanner.peek() != Some(b'{') {
+        return Err(syntax("a message must hold one JSON object"));
+    }
+    scanner.each_field(
+        |e| e,
+        |key, value, raw| {
+            if let Some(at) = names.iter().position(|n| *n == key) {
+                found[at] = (value != Value::Null).then_some(raw);
+            }
+            Ok(())
+        },
+    )?;
+    scanner.end().map(|()| found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Columns;
+    use arrow::array::AsArray;
+    use arrow::datatypes::{DataType, Int32Type};
+    use eddyline_protocol::ColumnDef;
+
+    fn columns() -> Columns {
+        Columns::new(&[ColumnDef::new("id", DataType::Int32), ColumnDef::new("name", DataType::Utf8)], &Default::default())
+    }
+
+    fn decode_line(line: &[u8], columns: &mut Columns) -> Result<(), Problem> {
+        let record = JsonReader::default().open(line, columns.names()).map_err(of_record)?.unwrap();
+        columns.append(|row| record.fill(row))
+    }
+
+    fn row(line: &str) -> Result<(Option<i32>, Option<String>), String> {
+        let mut columns = columns();
+        decode_line(line.as_bytes(), &mut columns).map_err(|(e, _)| e.to_string())?;
+        let batch = columns.finish().unwrap();
+        let (id, name) = (batch.column(0).as_primitive::<Int32Type>(), batch.column(1).as_string::<i32>());
+        Ok((id.iter().next().unwrap(), name.iter().next().unwrap().map(str::to_owned)))
+    }
+
+    #[test]
+    fn objects_become_rows() {
+        let good = |line: &str, id: Option<i32>, name: Option<&str>| assert_eq!(row(line), Ok((id, name.map(str::to_owned))), "{line}");
+        good(r#"{"id":1,"name":"a"}"#, Some(1), Some("a"));
+        good(r#" { "name" : "\u00e9\ud83d\ude00\n\"" , "ID" : 6.0 } "#, Some(6), Some("é😀\n\""));
+        good(r#"{"id":"12","name":12.50}"#, Some(12), Some("12.50"));
+        good(r#"{"id":1,"id":2,"x":{"deep":[1,{"y":null}]},"name":true}"#, Some(2), Some("true"));
+        good(r#"{"ID":3,"id":4,"Id":5}"#, Some(4), None);
+        good("{}", None, None);
+        good("\u{feff}{\"id\":1}", Some(1), None);
+        good(r#"{"schema":{"type":"struct","fields":[]},"payload":{"id":1}}"#, Some(1), None);
+        good(r#"{"payload":{"id":1},"schema":null}"#, Some(1), None);
+        good(r#"{"schema":{"type":"struct"},"payload":{"id":1},"id":2}"#, Some(2), None);
+    }
+
+    #[test]
+    fn malformed_lines_say_why() {
+        for (line, why) in [
+            (r#"{"id":3,"name":"trunc"#, "inside a string"),
+            ("[1,2,3]", "one JSON object"),
+            ("", "a value is expected"),
+            (r#"{"id":1}x"#, "end of the line"),
+            (r#"{"id":01}"#, "a number"),
+            (r#"{"id":1.}"#, "a number"),
+            (r#"{"id":6.5}"#, "\"6.5\""),
+            (r#"{"id":true}"#, "\"true\""),
+            (r#"{"id":1,"name":["not","text"]}"#, "column \"name\": an array"),
+            (r#"{"id":1,"name":"\ud83d"}"#, "invalid escape"),
+            (r#"{"id":1,"name":"\u0000"}"#, "invalid escape"),
+            (r#"{"id":1,}"#, "a key in quotes"),
+            (r#"{"id" 1}"#, "\":\""),
+            (r#"{"id":nul}"#, "a value"),
+            ("{\"name\":\"a\tb\"}", "control character"),
+        ] {
+            let error = row(line).unwrap_err();
+            assert!(error.contains(why), "{line}: {error}");
+        }
+        let deep = format!("{{\"x\":{}1{}}}", "[".repeat(1000), "]".repeat(1000));
+        assert!(row(&deep).unwrap_err().contains("nested deeper"));
+        assert!(decode_line(b"{\"name\":\"\xff\"}", &mut columns()).unwrap_err().0.message().contains("UTF8"));
+    }
+}

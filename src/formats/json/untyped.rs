@@ -1,0 +1,167 @@
+//! JSON values without a schema, from a producer that encodes decimals, bytes and times in its own way.
+//!
+//! The column's type stands in for the schema. Where that leaves two readings, the value is rejected, and the error names the option to set.
+
+use super::connect::not_base64;
+use crate::binary::{base64, hexadecimal};
+use crate::convert::{Column, Datum, Ticks};
+use crate::logical::{self, Logical};
+use arrow::datatypes::DataType;
+use eddyline_types::sql_types::JSONB;
+use eddyline_types::value_parse::{parse_decimal256, parse_numeric};
+use eddyline_types::{Error, Result, SqlState};
+use std::ops::Range;
+
+/// As milliseconds these are the years 1998 to 2103; as microseconds, five weeks of 1970.
+const RECENT_MILLIS: Range<i64> = 900_000_000_000..4_200_000_000_000;
+
+/// What the user has stated.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct JsonOptions {
+    /// Of numbers in TIMESTAMP and TIMESTAMPTZ columns.
+    pub timestamp_unit: Option<Ticks>,
+    /// Of numbers in TIME columns.
+    pub time_unit: Option<Ticks>,
+    /// Of strings in NUMERIC columns.
+    pub decimals: Option<DecimalMode>,
+    /// Of strings in BYTEA columns.
+    pub binary: Option<BinaryMode>,
+}
+
+/// Debezium's `decimal.handling.mode`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DecimalMode {
+    /// Base64 of the unscaled number.
+    Precise,
+    /// Digits.
+    Digits,
+}
+
+/// Debezium's `binary.handling.mode`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub enum BinaryMode {
+    Base64,
+    Hex,
+}
+
+/// Who wrote a record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Producer {
+    /// Values are what they look like.
+    Any,
+    /// Debezium, reading PostgreSQL.
+    Postgres,
+    /// Debezium, reading another database.
+    OtherDatabase,
+    /// A change event without `source.connector`.
+    Debezium,
+}
+
+impl JsonOptions {
+    /// What a value stands for in a column.
+    pub(super) fn interpret<'a>(&self, datum: Datum<'a>, column: &Column, producer: Producer) -> Result<Datum<'a>> {
+        let is_debezium = producer != Producer::Any;
+        let has_millis = column.precision().is_some_and(|digits| digits <= 3);
+        let logical = match (&datum, column.data_type()) {
+            (Datum::Number(text), DataType::Timestamp(..)) => match (self.timestamp_unit, text.parse()) {
+                (Some(ticks), _) => Logical::Timestamp(ticks, true),
+                (None, _) if is_debezium && has_millis => Logical::Timestamp(Ticks::Millis, true),
+                (None, Ok(count)) if is_debezium => Logical::Timestamp(timestamp_unit(count, producer)?, true),
+                (None, _) => Logical::Plain,
+            },
+            (Datum::Number(_), DataType::Time64(_)) => {
+                // Only its PostgreSQL connector sends times of low precision as milliseconds.
+                let default = if has_millis && producer != Producer::OtherDatabase { Ticks::Millis } else { Ticks::Micros };
+                self.time_unit.or(is_debezium.then_some(default)).map_or(Logical::Plain, Logical::Time)
+            }
+            (Datum::Number(text), DataType::Date32) if is_debezium && text.parse::<i32>().is_ok_and(|days| days < 1_000_000_000) => {
+                Logical::Date
+            }
+            (Datum::Number(_), DataType::Interval(_)) if is_debezium => Logical::Duration(Ticks::Micros),
+            (Datum::Quoted(_), DataType::Date32 | DataType::Timestamp(..)) if is_debezium => Logical::Iso("TIMESTAMP"),
+            (Datum::Json(_), of) if of.is_numeric() && (is_debezium || self.decimals.is_some()) => Logical::VariableDecimal,
+            (Datum::Quoted(text), of) if of.is_decimal() => return Ok(self.decimal(text, of, is_debezium)?.unwrap_or(datum)),
+            (Datum::Quoted(text), DataType::Binary) => return Ok(self.bytes(text, is_debezium)?.map_or(datum, |b| Datum::Bytes(b.into()))),
+            (Datum::Json(text), _) if text.starts_with('[') && (is_debezium || *self != JsonOptions::default()) => {
+                return match (datum.expanded()?, column.items()) {
+                    (Datum::List(all), Some(items)) => {
+                        Ok(Datum::List(all.into_iter().map(|item| self.interpret(item, items, producer)).collect::<Result<_>>()?))
+                    }
+                    (other, _) => Ok(other),
+                };
+            }
+            _ => return Ok(as_document(datum, column, producer)),
+        };
+        logical.apply(datum)
+    }
+
+    /// `None`: the text is digits.
+    fn decimal(&self, text: &str, of: &DataType, is_debezium: bool) -> Result<Option<Datum<'static>>> {
+        if self.decimals == Some(DecimalMode::Digits) || self.decimals.is_none() && !is_debezium {
+            return Ok(None);
+        }
+        let is_digits = self.decimals.is_none() && parse_numeric(text).is_ok();
+        let Some(unscaled) = base64(text).filter(|_| !text.is_empty() && text.len().is_multiple_of(4) && !text.starts_with('-')) else {
+            return if self.decimals.is_some() { Err(not_base64(text)) } else { Ok(None) };
+        };
+        let wrong = |why: &str, hint: &str| Err(Error::user(SqlState::INVALID_TEXT, format!("{why}: \"{text}\"")).with_hint(hint));
+        let (precision, scale) = match of {
+            DataType::Decimal128(precision, scale) | DataType::Decimal256(precision, scale)
+                if *of != eddyline_types::sql_types::NUMERIC =>
+            {
+                (*precision, *scale)
+            }
+            _ if is_digits => return Ok(None),
+            _ => {
+                return wrong(
+                    "a Base64 decimal does not say its scale",
+                    "Declare the column as NUMERIC(precision, scale), as in the source table.",
+                );
+            }
+        };
+        let decimal = logical::decimal(&unscaled, scale.into())?;
+        match is_digits {
+            false => Ok(Some(decimal)),
+            true if parse_decimal256(&decimal.to_text()?, precision, scale).is_err() => Ok(None),
+            true => wrong("a decimal can be digits or Base64", "Add decimal.handling.mode = 'precise' or 'string' after ENCODE JSON."),
+        }
+    }
+
+    /// `None`: the text is PostgreSQL's.
+    fn bytes(&self, text: &str, is_debezium: bool) -> Result<Option<Vec<u8>>> {
+        match self.binary {
+            Some(BinaryMode::Hex) => hexadecimal(text).map(Some).ok_or_else(|| Datum::text(text).mismatch("bytea in hexadecimal")),
+            None if !is_debezium || text.starts_with("\\x") => Ok(None),
+            Some(BinaryMode::Base64) | None => base64(text).map(Some).ok_or_else(|| not_base64(text)),
+        }
+    }
+}
+
+/// Debezium sends milliseconds for a source column with up to three fractional digits, else microseconds. Ours has not declared so few.
+fn timestamp_unit(count: i64, producer: Producer) -> Result<Ticks> {
+    match (producer, RECENT_MILLIS.contains(&count)) {
+        (Producer::Postgres, true) => {
+            let error = Error::user(SqlState::INVALID_DATETIME, format!("{count} can be milliseconds or microseconds since 1970"));
+            Err(error.with_hint(
+                "Declare the column with the source's precision, such as TIMESTAMP(3), or add timestamp.unit after ENCODE JSON.",
+            ))
+        }
+        (Producer::Debezium, true) => Ok(Ticks::Millis),
+        // Their default types range from whole seconds to nanoseconds.
+        (Producer::OtherDatabase | Producer::Any, _) => {
+            Ok(Some(Ticks::of_size(count)).filter(|t| *t != Ticks::Seconds).unwrap_or(Ticks::Millis))
+        }
+        (Producer::Postgres | Producer::Debezium, false) => Ok(Ticks::Micros),
+    }
+}
+
+/// Debezium sends a JSON column as a string that holds the document.
+pub(super) fn as_document<'a>(datum: Datum<'a>, column: &Column, producer: Producer) -> Datum<'a> {
+    match datum {
+        Datum::Quoted(text) if producer != Producer::Any && *column.data_type() == JSONB && Datum::parse_json(&text).is_ok() => {
+            Datum::Document(logical::into_bytes(text))
+        }
+        other => other,
+    }
+}

@@ -1,0 +1,104 @@
+//! Partial rows: change events that leave out large values which did not change. They are completed from the row that they replace.
+
+use crate::linear::Project;
+use crate::{OpContext, Operator, Step, row_errors};
+use arrow::array::{ArrayRef, BooleanArray};
+use arrow::compute::interleave;
+use eddyline_protocol::connector::action;
+use eddyline_protocol::report::MAX_RECORDS_PER_EPOCH;
+use eddyline_protocol::{ErrorRecord, FragmentGraph, Head, NodeKind, TableDesc};
+use eddyline_types::{Chunk, Error, Result, SqlState};
+use std::collections::HashMap;
+
+/// Completes the partial rows of one table.
+pub struct PartialRows {
+    /// Stored columns, in the order of the bits of [`action::keeping`].
+    keepable: Vec<usize>,
+    /// Computes generated columns again, from the stored columns that the connector reads.
+    generated: Option<(Vec<usize>, Project)>,
+}
+
+impl PartialRows {
+    /// `None`: the table has no connector that changes rows.
+    pub fn of(graph: &FragmentGraph, table: &TableDesc) -> Result<Option<Self>> {
+        let source = graph.fragments.iter().find_map(|fragment| match &fragment.head {
+            Head::Source { spec, .. } if !spec.key.is_empty() => Some((fragment, spec)),
+            _ => None,
+        });
+        let Some((fragment, spec)) = source else { return Ok(None) };
+        let read = spec.columns.iter().map(|column| table.schema.index_of(&column.name)).collect::<std::result::Result<Vec<_>, _>>()?;
+        let keepable = spec.keepable_columns().map(|(at, _)| read[at]).collect();
+        let project = fragment.chain.iter().find_map(|node| match &node.kind {
+            NodeKind::Project { exprs } => Some(Project::new(exprs, &fragment.head_schema, node.schema.clone())),
+            _ => None,
+        });
+        Ok(Some(PartialRows { keepable, generated: project.transpose()?.map(|project| (read, project)) }))
+    }
+
+    /// Whether a chunk has a partial row.
+    pub fn are_in(chunk: &Chunk) -> bool {
+        chunk.weights().is_some_and(|weights| weights.iter().any(|weight| action::kept(*weight) != 0))
+    }
+
+    /// The chunk with whole rows. A partial row that replaces none becomes an error record.
+    ///
+    /// `keys` numbers the key of each row. `stored` gives, by key number, the position of its row in `before`.
+    pub fn complete(
+        &mut self,
+        chunk: &Chunk,
+        keys: &[u32],
+        stored: &HashMap<u32, usize>,
+        before: &[ArrayRef],
+        cx: &mut OpContext,
+    ) -> Result<Chunk> {
+        // For each keepable column and row, the array and position of the value.
+        let mut picks: Vec<Vec<(usize, usize)>> = vec![Vec::with_capacity(keys.len()); self.keepable.len()];
+        // The last row of a key in this chunk; `None`: it deleted the key.
+        let mut last: HashMap<u32, Option<usize>> = HashMap::new();
+        let mut is_whole = vec![true; keys.len()];
+        for (row, key) in keys.iter().enumerate() {
+            let kept = action::kept(chunk.weight(row));
+            for (bit, picks) in picks.iter_mut().enumerate() {
+                let pick = match last.get(key) {
+                    _ if kept >> bit & 1 == 0 => Some((0, row)),
+                    Some(earlier) => earlier.map(|earlier| picks[earlier]),
+                    None => stored.get(key).map(|at| (1, *at)),
+                };
+                if pick.is_none() && std::mem::take(&mut is_whole[row]) {
+                    record_missing(chunk, row, self.keepable[bit], cx);
+                }
+                picks.push(pick.unwrap_or((0, row)));
+            }
+            if is_whole[row] {
+                last.insert(*key, (chunk.weight(row) > 0).then_some(row));
+            }
+        }
+        let mut columns = chunk.batch().columns().to_vec();
+        for (column, picks) in self.keepable.iter().zip(&picks) {
+            columns[*column] = interleave(&[columns[*column].as_ref(), before[*column].as_ref()], picks)?;
+        }
+        let whole = chunk.with_columns(chunk.schema(), columns)?.filter(&BooleanArray::from(is_whole))?;
+        let Some((read, project)) = self.generated.as_mut().filter(|_| !whole.is_empty()) else { return Ok(whole) };
+        project.push(0, whole.project(read)?, cx)?;
+        match project.step(cx)? {
+            Step::Emit(computed) => Ok(computed),
+            other => Err(Error::internal(format!("a projection answered {other:?}"))),
+        }
+    }
+}
+
+fn record_missing(chunk: &Chunk, row: usize, column: usize, cx: &mut OpContext) {
+    if cx.errors.len() > MAX_RECORDS_PER_EPOCH {
+        return;
+    }
+    let message = "the change event leaves out an unchanged value, and the table has no earlier row with its key. \
+                   Set REPLICA IDENTITY FULL on the source table.";
+    cx.errors.push(ErrorRecord {
+        kind: "decode".into(),
+        expression: Some(chunk.schema().field(column).name().clone()),
+        row: row_errors::row_json(chunk.batch(), row),
+        sqlstate: SqlState::DATA_EXCEPTION.0.into(),
+        message: message.into(),
+        ..ErrorRecord::default()
+    });
+}

@@ -1,0 +1,64 @@
+//! What the planner and the operators need to know of connectors. Everything else is in the registry of `eddyline_connect`.
+
+use crate::{ColumnDef, ConnectorSpec, Relation};
+use arrow::datatypes::DataType;
+use eddyline_types::ObjectId;
+
+/// What a row that a source reads does to its table. It travels as the row's weight, which a base table does not multiply.
+pub mod action {
+    /// Inserts the row, or replaces the one with its key.
+    pub const PUT: i64 = 1;
+    /// Deletes the row with its key.
+    pub const DELETE: i64 = -1;
+    /// Deletes all rows. It is the last row of its batch, and is sent to every shard.
+    pub const TRUNCATE: i64 = i64::MIN;
+    /// Columns that [`keeping`] can name.
+    pub const KEPT_COLUMNS: usize = 62;
+
+    /// Like [`PUT`], but some columns keep their stored values. Bit `n` is the n-th of [`crate::ConnectorSpec::keepable_columns`].
+    pub fn keeping(columns: u64) -> i64 {
+        (columns << 1 | 1) as i64
+    }
+
+    /// The inverse of [`keeping`].
+    pub fn kept(action: i64) -> u64 {
+        action.max(0) as u64 >> 1
+    }
+}
+
+/// The connector of `CREATE SINK .. INTO`.
+pub const TABLE_SINK: &str = "table";
+/// Its options: the ID of the table, and the positions of the columns that the sink's columns go to, with commas between them.
+pub const TABLE_OPTIONS: [&str; 2] = ["table.id", "table.columns"];
+
+impl Relation {
+    /// The table that a sink writes into. It is among those that the sink depends on.
+    pub fn target_table(&self) -> Option<ObjectId> {
+        Some(self.spec.as_ref()?.target_table()?.0)
+    }
+}
+
+impl ConnectorSpec {
+    /// The table that a sink writes into, and its columns in the order of the sink's.
+    pub fn target_table(&self) -> Option<(ObjectId, Vec<usize>)> {
+        let [id, columns] = TABLE_OPTIONS.map(|name| self.options.get(name).filter(|_| self.connector == TABLE_SINK));
+        Some((ObjectId(id?.parse().ok()?), columns?.split(',').map(|at| at.parse().ok()).collect::<Option<_>>()?))
+    }
+
+    /// Whether rows arrive as requests, so that no shard reads them.
+    pub fn is_pushed(&self) -> bool {
+        self.connector == "webhook"
+    }
+
+    /// Whether a sink only counts its rows, and needs no log.
+    pub fn discards(&self) -> bool {
+        self.connector == "blackhole"
+    }
+
+    /// Columns that a change event may leave out as unchanged, with their positions: those whose values can be large.
+    pub fn keepable_columns(&self) -> impl Iterator<Item = (usize, &ColumnDef)> {
+        let is_large = |of: &DataType| of.is_nested() || matches!(of, DataType::Utf8 | DataType::Binary | DataType::LargeBinary);
+        let columns = self.columns.iter().enumerate().filter(move |(at, column)| !self.key.contains(at) && is_large(&column.data_type));
+        columns.take(action::KEPT_COLUMNS)
+    }
+}

@@ -1,0 +1,188 @@
+//! The writer of `CREATE SINK .. INTO table`.
+//!
+//! A batch is one transaction. It also writes the sink's position, as a row among the table's request keys (see [`crate::run::once`]), so
+//! each change is applied exactly once.
+
+use crate::frontend::Frontend;
+use crate::run::{copy, dml, once};
+use crate::session::Session;
+use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, Int64Array, RecordBatch, StringArray, UInt32Array};
+use arrow::compute::take_record_batch;
+use arrow::datatypes::Int64Type;
+use async_trait::async_trait;
+use eddyline_connect::{Batching, Changes, SinkOpening, SinkWriter, Written};
+use eddyline_expr::assignment::assign;
+use eddyline_protocol::control::DmlChanges;
+use eddyline_protocol::plan::{SinkMode, change};
+use eddyline_protocol::rights::{Object, Right};
+use eddyline_protocol::{Relation, TableDesc};
+use eddyline_serving::reader::RelationReader;
+use eddyline_serving::{Cancel, Freshness};
+use eddyline_sql::statement::CopyIn;
+use eddyline_types::{Chunk, Error, ObjectId, Result, SqlState};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Changes of one transaction.
+const BATCH_ROWS: usize = 1 << 15;
+
+/// Opens the writer of a sink whose target is a table.
+pub fn open_table_sink(frontend: &Frontend, opening: SinkOpening) -> Result<Box<dyn SinkWriter>> {
+    let (table, columns) = opening.spec.target_table().ok_or_else(|| Error::internal("the sink has no table"))?;
+    let spec = opening.spec.clone();
+    eddyline_connect::throttled(&spec, Box::new(TableWriter { frontend: frontend.clone(), opening, table, columns, stored: None }))
+}
+
+struct TableWriter {
+    frontend: Frontend,
+    opening: SinkOpening,
+    table: ObjectId,
+    /// The table's column for each of the sink's.
+    columns: Vec<usize>,
+    /// The position that this writer has read or written last.
+    stored: Option<i64>,
+}
+
+/// What a batch does to the table.
+struct Prepared {
+    inserts: DmlChanges,
+    /// Table keys, ascending.
+    deletes: BinaryArray,
+}
+
+/// What is needed to prepare changes.
+struct Target {
+    session: Session,
+    table: Arc<Relation>,
+    desc: TableDesc,
+    copy: CopyIn,
+    cancel: Cancel,
+}
+
+impl TableWriter {
+    /// The table as it is now, if the sink's owner may still write it.
+    fn target(&self) -> Result<Target> {
+        let (table, desc) = self.frontend.serving().pin(&[self.table], Freshness::Latest)?.relation(self.table)?;
+        let catalog = self.frontend.catalog();
+        let sink = catalog.relations.get(&self.opening.relation).ok_or_else(|| Error::unavailable("the sink is not in the catalog"))?;
+        let may = |right: Right| catalog.may(&sink.owner, right, &Object::Relation(self.table));
+        if !may(Right::Insert) || self.opening.mode == SinkMode::Upserts && !may(Right::Delete) {
+            return Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, format!("permission denied for table {}", table.name)));
+        }
+        let session = once::own_session(&self.frontend)?;
+        let names: Vec<String> = self.columns.iter().map(|at| table.columns[*at].name.clone()).collect();
+        let copy = copy::bind_columns(&session, &format!("{}.{}", copy::quoted(&table.schema_name), copy::quoted(&table.name)), &names)?;
+        Ok(Target { session, table, desc, copy, cancel: Cancel::default() })
+    }
+
+    /// The last change of each key, checked against the table's constraints.
+    async fn prepare(&self, target: &Target, changes: &Changes) -> Result<Prepared> {
+        let take = |rows: Vec<u32>| take_record_batch(&changes.rows, &UInt32Array::from(rows));
+        let mut puts: Vec<u32> =
+            (0..changes.kinds.len() as u32).filter(|row| changes.kinds.value(*row as usize) != change::SKIPPED).collect();
+        let mut deletes = BinaryArray::from_iter_values::<&[u8], _>([]);
+        if changes.kinds.values().contains(&change::DELETE) {
+            let rows = take(puts.clone())?;
+            let column = |at: &usize| assign(rows.column(*at), &target.table.columns[self.columns[*at]].data_type);
+            let columns = self.opening.key.iter().map(column).collect::<Result<Vec<_>>>()?;
+            let keys = target.desc.key_codec()?.encode(&columns, rows.num_rows())?;
+            let last: BTreeMap<&[u8], u32> = keys.iter().flatten().zip(puts).collect();
+            let is_delete = |row: u32| changes.kinds.value(row as usize) == change::DELETE;
+            deletes = BinaryArray::from_iter_values(last.iter().filter(|(_, row)| is_delete(**row)).map(|(key, _)| key));
+            puts = last.into_values().filter(|row| !is_delete(*row)).collect();
+        }
+        let inserts = copy::new_rows(&target.session, &target.copy, take(puts)?, &target.cancel).await?.1.changes;
+        Ok(Prepared { inserts, deletes })
+    }
+
+    /// The rows that the table rejects, found by halving.
+    async fn rejected(&self, target: &Target, changes: &Changes) -> Result<Vec<(usize, Error)>> {
+        let (mut open, mut rejected) = (vec![(0, changes.kinds.len())], Vec::new());
+        while let Some((from, count)) = open.pop() {
+            match self.prepare(target, &changes.part(from, count)).await {
+                Ok(_) => {}
+                Err(error) if !is_about_a_row(&error) => return Err(error),
+                Err(error) if count == 1 => rejected.push((from, error)),
+                Err(_) => open.extend([(from + count / 2, count - count / 2), (from, count / 2)]),
+            }
+        }
+        Ok(rejected)
+    }
+
+    /// Locks a row among the table's request keys and adds its new value to the transaction. Returns the value that it had.
+    async fn exchange(&self, target: &mut Target, name: &str, value: impl FnOnce(Option<i64>) -> Option<i64>) -> Result<Option<i64>> {
+        let keys = once::keys_of(&self.frontend, &target.table).await?;
+        let serving = self.frontend.serving();
+        let desc = serving.pin(&[keys.id], Freshness::Latest)?.relation(keys.id)?.1;
+        // The keys of clients start with a user's name.
+        let key: ArrayRef = Arc::new(StringArray::from(vec![format!("\n{name}")]));
+        let stored = desc.key_codec()?.encode(std::slice::from_ref(&key), 1)?;
+        let mut locks = dml::no_locks(&target.session);
+        dml::lock(&target.session, &mut locks, keys.id, Some(&stored), &target.cancel).await?;
+        let (_, found) = RelationReader::new(&serving.pin(&[keys.id], Freshness::Latest)?, keys.id)?.get(&stored, &[2]).await?;
+        let before = found.column(0).as_primitive::<Int64Type>().iter().next().flatten();
+        let number = |n: Option<i64>| Arc::new(Int64Array::from(vec![n])) as ArrayRef;
+        // The time is one that no sweep reaches.
+        let row = [("key", key.clone()), ("body", key), ("rows", number(value(before))), ("at", number(Some(i64::MAX)))];
+        let written = eddyline_serving::dml::from_given(&keys, RecordBatch::try_from_iter(row)?, &target.cancel)?;
+        dml::collect(&mut target.session, &keys, &desc, &written.changes, locks)?;
+        Ok(before)
+    }
+
+    /// Adds a batch to the transaction.
+    async fn collect(&self, target: &mut Target, prepared: Prepared) -> Result<()> {
+        let Target { session, table, desc, cancel, .. } = target;
+        if !prepared.deletes.is_empty() {
+            let mut locks = dml::no_locks(session);
+            dml::lock(session, &mut locks, table.id, Some(&prepared.deletes), cancel).await?;
+            let reader = RelationReader::new(&self.frontend.serving().pin(&[table.id], Freshness::Latest)?, table.id)?;
+            let (found, rows) = reader.get(&prepared.deletes, &(0..table.columns.len()).collect::<Vec<_>>()).await?;
+            let changes = DmlChanges { inserts: Vec::new(), changes: vec![Chunk::new(rows, vec![-1; found.len()].into())?] };
+            dml::collect(session, table, desc, &changes, locks)?;
+        }
+        dml::insert(session, table, prepared.inserts, cancel).await.map(drop)
+    }
+}
+
+/// Data exceptions and violations of constraints.
+fn is_about_a_row(error: &Error) -> bool {
+    ["22", "23"].iter().any(|class| error.sqlstate().0.starts_with(class))
+}
+
+#[async_trait]
+impl SinkWriter for TableWriter {
+    async fn position(&mut self, first: i64) -> Result<Option<i64>> {
+        let mut target = self.target()?;
+        // An earlier writer's transaction may still be on its way. It is in the same queue, so it is decided when this one is committed.
+        target.session.begin_text();
+        self.exchange(&mut target, &format!("{} opened", self.opening.name), |times| Some(times.unwrap_or(0) + 1)).await?;
+        dml::end_block(&mut target.session, &target.cancel).await?;
+        // This transaction only reads: it is not committed.
+        target.session.begin_text();
+        self.stored = self.exchange(&mut target, &self.opening.name, |position| position).await?;
+        Ok(Some(self.stored.unwrap_or(first)))
+    }
+
+    fn batching(&self) -> Batching {
+        Batching { rows: BATCH_ROWS, ..Batching::default() }
+    }
+
+    async fn write(&mut self, changes: Changes) -> Result<Written> {
+        let mut target = self.target()?;
+        let prepared = match self.prepare(&target, &changes).await {
+            Err(error) if is_about_a_row(&error) => {
+                let rejected = self.rejected(&target, &changes).await?;
+                return if rejected.is_empty() { Err(error) } else { Ok(Written::RejectedRows(rejected)) };
+            }
+            prepared => prepared?,
+        };
+        target.session.begin_text();
+        if self.exchange(&mut target, &self.opening.name, |_| Some(changes.end)).await? != self.stored {
+            return Err(Error::unavailable("another writer of this sink has written to the table"));
+        }
+        self.collect(&mut target, prepared).await?;
+        dml::end_block(&mut target.session, &target.cancel).await?;
+        self.stored = Some(changes.end);
+        Ok(Written::All)
+    }
+}
