@@ -4,7 +4,7 @@ use crate::common::{self, StrictReader, ThrottledReader};
 use crate::file::Place;
 use crate::messages::{self, Undecoded};
 use crate::options::Options;
-use crate::sink::{SinkOpening, SinkWriter};
+use crate::sink::{SinkOpening, SinkWriter, planner_options};
 use crate::{Defaults, ReaderStart, SourceReader, datagen, file, http, kafka, nexmark, preload, webhook};
 use arrow::array::RecordBatch;
 use eddyline_protocol::ConnectorSpec;
@@ -72,11 +72,7 @@ const FILE_SINK: Connector = Connector {
 };
 
 static CONNECTORS: [Connector; 11] = [
-    Connector {
-        name: "blackhole",
-        sink: Some(SinkConnector { validate: |spec| Options::new(&spec.options).finish("connector \"blackhole\""), ..INTERNAL_SINK }),
-        ..NEITHER
-    },
+    Connector { name: "blackhole", sink: Some(SinkConnector { validate: validate_blackhole, ..INTERNAL_SINK }), ..NEITHER },
     Connector {
         name: "datagen",
         source: Some(SourceConnector {
@@ -158,6 +154,12 @@ static CONNECTORS: [Connector; 11] = [
 ];
 
 const PRELOAD: &str = "preload";
+
+fn validate_blackhole(spec: &ConnectorSpec) -> Result<()> {
+    let mut options = Options::new(&spec.options);
+    planner_options(&mut options);
+    options.finish("connector \"blackhole\"")
+}
 
 fn find(spec: &ConnectorSpec) -> Option<&'static Connector> {
     CONNECTORS.iter().find(|connector| connector.name == spec.connector)

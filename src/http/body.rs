@@ -68,14 +68,19 @@ impl<'a> Objects<'a> {
                 })?;
                 scanner.end()
             }
-            Objects::Lines(text) => text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty()).try_for_each(|(n, line)| {
-                let mut scanner = Scanner::new(line);
-                let no_object = |why: String| Error::user(SqlState::INVALID_TEXT, format!("line {} is no JSON object{why}", n + 1));
-                match scanner.value(0).and_then(|value| scanner.end().map(|()| value)).map_err(|e| no_object(format!(": {e}")))? {
-                    Value::Object(object) => take(object),
-                    _ => Err(no_object(String::new())),
-                }
-            }),
+            Objects::Lines(text) if text.trim_start().starts_with('[') => Objects::Array(text).each(take),
+            Objects::Lines(text) => text
+                .split(char::from(transcode::newline(text.as_bytes(), None)))
+                .enumerate()
+                .filter(|(_, line)| !line.trim().is_empty())
+                .try_for_each(|(n, line)| {
+                    let mut scanner = Scanner::new(line);
+                    let no_object = |why: String| Error::user(SqlState::INVALID_TEXT, format!("line {} is no JSON object{why}", n + 1));
+                    match scanner.value(0).and_then(|value| scanner.end().map(|()| value)).map_err(|e| no_object(format!(": {e}")))? {
+                        Value::Object(object) => take(object),
+                        _ => Err(no_object(String::new())),
+                    }
+                }),
         }
     }
 }
@@ -190,7 +195,8 @@ impl<'a> Table<'a> {
             }
             CsvStart::Incomplete => return Err(Error::internal("the header of a whole body does not end")),
         };
-        let mut columns = Columns::new(&self.columns(decoder.header())?, self.defaults);
+        // Spreadsheets add columns without a name.
+        let mut columns = Columns::new(&self.columns(decoder.header().iter().filter(|name| !name.is_empty()))?, self.defaults);
         decoder.bind(columns.names());
         while !rest.is_empty() {
             let bad = |why: &str| Error::user(SqlState::BAD_COPY_FORMAT, format!("row {}: {why}", columns.rows() + 1));
@@ -199,7 +205,7 @@ impl<'a> Table<'a> {
                 Split::Malformed { why, .. } => return Err(bad(why)),
                 Split::Incomplete => return Err(bad("it does not end")),
             };
-            if !decoder.is_blank() {
+            if !decoder.is_blank() && !decoder.is_skipped(rest, 0) {
                 append(&mut columns, |row| decoder.fill(rest, row))?;
             }
             rest = &rest[len..];
@@ -221,11 +227,12 @@ fn append(columns: &mut Columns, fill: impl FnOnce(&mut Row<'_>) -> Result<(), P
     columns.append(fill).map_err(|problem| in_row(columns.rows(), problem))
 }
 
+/// The message of a problem with a column starts with that column.
 fn in_row(row: usize, (error, column): Problem) -> Error {
-    match column {
-        Some(column) => error.context(format_args!("row {}, column \"{column}\"", row + 1)),
-        None => error.context(format_args!("row {}", row + 1)),
-    }
+    let place = format!("row {}{}", row + 1, if column.is_some() { "," } else { ":" });
+    let mut placed = Error::new(error.kind(), error.sqlstate(), format!("{place} {}", error.message()));
+    placed = error.detail().into_iter().fold(placed, Error::with_detail);
+    error.hint().into_iter().fold(placed, Error::with_hint)
 }
 
 /// Clients send documents as text, and text as documents: a text column takes the JSON of an array or object, and a JSONB column a string that holds one.

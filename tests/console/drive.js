@@ -33,6 +33,11 @@ async function run(page, sql) {
   assert.match(await run(page, 'SELECT 9007199254740993 AS n'), /9007199254740993/);
   assert.match(await run(page, 'SELECT 1;\nSELECT * FROM nowhere'), /SELECT \* FROM nowhere\n {14}\^/);
 
+  // A downloaded result keeps a formula text.
+  await run(page, "SELECT '=1+1' AS t, 'é' AS u");
+  const [download] = await Promise.all([page.waitForEvent('download'), page.click('#download')]);
+  assert.equal(fs.readFileSync(await download.path(), 'utf8'), '\ufefft,u\n"\'=1+1",é\n');
+
   // A hundred thousand rows do not hang it.
   const asked = Date.now();
   await run(page, 'SELECT n FROM generate_series(1, 100000) n');

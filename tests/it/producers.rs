@@ -5,7 +5,7 @@ use crate::harness::{program, shared};
 use std::path::Path;
 use std::process::Command;
 
-const PACKAGES: [&str; 10] = [
+const PACKAGES: [&str; 11] = [
     "backports.zstd==1.9.0; python_version < '3.14'",
     "confluent-kafka[avro,json,protobuf]==2.16.2",
     "cramjam==2.15.0",
@@ -16,6 +16,7 @@ const PACKAGES: [&str; 10] = [
     "pytest==9.2.0",
     "requests==2.34.2",
     "standardwebhooks==1.4.2",
+    "zstandard==0.26.0",
 ];
 
 fn pytest(home: &Path, file: &str, variables: &[(&str, &Path)]) {
@@ -38,6 +39,16 @@ fn every_type_through_every_way_in_equals_insert() {
 #[test]
 fn messages_of_confluents_serializers_are_read() {
     pytest(&python("producers", &PACKAGES), "test_kafka.py", &[]);
+}
+
+#[test]
+fn kafka_works_over_tls_and_sasl() {
+    pytest(&python("producers", &PACKAGES), "test_kafka_security.py", &[]);
+}
+
+#[test]
+fn saved_files_give_the_clean_files_rows() {
+    pytest(&python("producers", &PACKAGES), "test_files.py", &[]);
 }
 
 #[test]

@@ -10,12 +10,25 @@ import pyarrow as pa
 import pyarrow.csv
 import pyarrow.parquet as pq
 import pytest
-from confluent_kafka.schema_registry import SchemaRegistryClient, topic_subject_name_strategy
+from confluent_kafka.schema_registry import (
+    SchemaRegistryClient,
+    topic_subject_name_strategy,
+)
 from confluent_kafka.schema_registry.avro import AvroSerializer
 from confluent_kafka.schema_registry.json_schema import JSONSerializer
 from confluent_kafka.schema_registry.protobuf import ProtobufSerializer
 from confluent_kafka.serialization import MessageField, SerializationContext
-from samples import COLUMNS, LITERALS, SAMPLES, arrow_table, avro_schema, inserted, proto_module, proto_value, typed
+from samples import (
+    COLUMNS,
+    LITERALS,
+    SAMPLES,
+    arrow_table,
+    avro_schema,
+    inserted,
+    proto_module,
+    proto_value,
+    typed,
+)
 
 SUBJECTS = {"subject.name.strategy": topic_subject_name_strategy}
 

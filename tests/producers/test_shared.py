@@ -85,6 +85,7 @@ def test_avro_equals_fastavro(server, path):
     with path.open("rb") as file:
         rows = list(fastavro.reader(file))
     columns = ", ".join(f'"{name}" {"TEXT" if isinstance(value, str) else "JSONB"}' for name, value in rows[0].items())
+    rows = [{name: str(value) if isinstance(rows[0][name], str) else value for name, value in row.items()} for row in rows]
     found, errors = read(server, "t", columns, path, "AVRO", len(rows))
     assert errors == []
     same_rows([[row] for row in found], [[list(row.values())] for row in rows])

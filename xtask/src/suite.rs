@@ -35,6 +35,7 @@ const PREREQUISITES: &[(&[&str], &str)] = &[
     (&["pkg-config", "--exists", "openssl", "zlib"], "pkg-config libssl-dev zlib1g-dev"),
     (&["kill", "-l"], "procps"),
     (&["curl", "--version"], "curl"),
+    (&["openssl", "version"], "openssl"),
     (&["python3", "-c", "import ensurepip"], "python3-venv"),
 ];
 

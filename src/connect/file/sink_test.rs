@@ -60,3 +60,15 @@ async fn a_batch_is_repeated_with_its_own_range() {
     let (mut restored, position) = writer(dir.path(), 0).await;
     assert!(position == Some(10) && matches!(restored.write(changes(10..20, 100)).await, Ok(Written::Stopped(_))));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn an_unfinished_batch_of_format_1_is_completed() {
+    let (dir, name) = (tempfile::tempdir().unwrap(), format!("{:020}", 0));
+    let manifests = dir.path().join("_eddyline/s");
+    std::fs::create_dir_all(&manifests).unwrap();
+    std::fs::write(manifests.join(name), include_bytes!("../../../tests/upgrade/file-sink/manifest.json")).unwrap();
+    let (mut writer, position) = writer(dir.path(), 0).await;
+    assert_eq!((position, writer.batching().exact_end), (Some(0), Some(10)));
+    assert!(matches!(writer.write(changes(0..10, 0)).await, Ok(Written::All)));
+    assert_eq!(stored(dir.path()), (0..10).collect::<Vec<_>>());
+}

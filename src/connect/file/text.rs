@@ -223,7 +223,7 @@ impl TextFile {
             Lines::Csv(decoder) => match decoder.split(text, last) {
                 Split::Incomplete => None,
                 Split::Malformed { len, lines, why } => Some((len, lines, Err(of_record(Error::user(SqlState::BAD_COPY_FORMAT, why))))),
-                Split::Record { len, lines } if decoder.is_skipped(self.columns.names().len()) => Some((len, lines, Ok(()))),
+                Split::Record { len, lines } if decoder.is_skipped(text, self.columns.names().len()) => Some((len, lines, Ok(()))),
                 Split::Record { len, lines } => Some((len, lines, self.columns.append(|row| decoder.fill(text, row)))),
             },
             Lines::Json(reader, Layout::Lines(newline)) => {

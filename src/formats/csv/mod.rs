@@ -148,9 +148,9 @@ impl CsvDecoder {
         matches!(self.fields[..], [Field { start, end, quoted: false, .. }] if start == end)
     }
 
-    /// Whether the record holds no row: it is blank, and rows have several fields.
-    pub fn is_skipped(&self, columns: usize) -> bool {
-        self.is_blank() && self.width.max(columns) > 1
+    /// Whether the record holds no row: it has only white space, and rows have several fields.
+    pub fn is_skipped(&self, text: &[u8], columns: usize) -> bool {
+        matches!(self.fields[..], [Field { start, end, quoted: false, .. }] if self.width.max(columns) > 1 && text[start..end].trim_ascii().is_empty())
     }
 
     /// Takes the record split last as the header.

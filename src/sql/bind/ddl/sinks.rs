@@ -60,7 +60,7 @@ fn query(binder: &Binder<'_>, tree: &CreateTree, relation: &mut Relation) -> Res
 
 /// `type` is RisingWave's other spelling of FORMAT.
 fn apply_type(spec: &mut ConnectorSpec) -> Result<()> {
-    let Some(given) = spec.options.get("type").filter(|_| !spec.discards()) else { return Ok(()) };
+    let Some(given) = spec.options.get("type") else { return Ok(()) };
     let format = match given.as_str() {
         "append-only" => "plain",
         "upsert" | "debezium" => given.as_str(),
