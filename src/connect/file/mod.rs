@@ -1,6 +1,6 @@
 //! The `file` connector: CSV, JSON, Avro and Parquet files below a path or URL, as a source and as a sink.
 //!
-//! Reading order: [`spec`] (options), [`place`] (path and pattern), [`reader`] (which file next), [`open`] (a file met again),
+//! Reading order: [`spec`] (options), [`mod@place`] (path and pattern), [`reader`] (which file next), [`open`] (a file met again),
 //! [`content`] (decompression), [`text`], [`avro`] and [`parquet`] with the decoders of `eddyline_formats`, [`offset`] (what is saved),
 //! [`fetch`] (requests to the store), [`again`] (REPLAY ERRORS); for sinks [`sink`], [`partition`] and [`output`].
 
