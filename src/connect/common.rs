@@ -98,17 +98,26 @@ impl SourceReader for StrictReader {
     }
 }
 
+/// A reader that gives nothing.
+pub(crate) struct PausedReader;
+
+#[async_trait]
+impl SourceReader for PausedReader {
+    async fn next(&mut self, _max_rows: usize) -> Result<Option<SourceBatch>> {
+        std::future::pending().await
+    }
+}
+
 /// A reader that gives no more rows than it may.
 pub(crate) struct ThrottledReader {
     reader: Box<dyn SourceReader>,
-    /// `None`: a pause.
-    pace: Option<Pace>,
+    pace: Pace,
 }
 
 impl ThrottledReader {
     /// One of `count` readers that share a limit.
     pub(crate) fn new(reader: Box<dyn SourceReader>, limit: u64, count: u32) -> Self {
-        let pace = (limit > 0).then(|| Pace::new(Some(limit as f64 / f64::from(count.max(1)))));
+        let pace = Pace::new(Some(limit as f64 / f64::from(count.max(1))));
         ThrottledReader { reader, pace }
     }
 }
@@ -116,11 +125,10 @@ impl ThrottledReader {
 #[async_trait]
 impl SourceReader for ThrottledReader {
     async fn next(&mut self, max_rows: usize) -> Result<Option<SourceBatch>> {
-        let Some(pace) = &mut self.pace else { return std::future::pending().await };
-        let due = pace.due(max_rows).await;
+        let due = self.pace.due(max_rows).await;
         let batch = self.reader.next(due).await?;
         if let Some(batch) = &batch {
-            pace.give(batch.rows.num_rows());
+            self.pace.give(batch.rows.num_rows());
         }
         Ok(batch)
     }

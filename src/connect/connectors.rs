@@ -1,6 +1,6 @@
 //! The registry of connectors, and all that is done by a connector's name.
 
-use crate::common::{self, StrictReader, ThrottledReader};
+use crate::common::{self, PausedReader, StrictReader, ThrottledReader};
 use crate::file::Place;
 use crate::messages::{self, Undecoded};
 use crate::options::Options;
@@ -199,6 +199,10 @@ pub async fn reach(spec: &ConnectorSpec) -> Result<()> {
 pub fn open(spec: &ConnectorSpec, start: ReaderStart) -> Result<Box<dyn SourceReader>> {
     let (common, count) = (common::of_source(spec)?, start.count);
     let open = source(spec)?.open.ok_or_else(|| Error::internal(format!("connector \"{}\" has no reader", spec.connector)))?;
+    if common.limit == Some(0) {
+        // It holds no shared connection: after the pause the saved offsets are checked against what is there then.
+        return Ok(Box::new(PausedReader));
+    }
     let reader = open(&common.own, start)?;
     let reader = if common.on_error == common::OnError::Stop { Box::new(StrictReader(reader)) } else { reader };
     Ok(match common.limit {
@@ -215,6 +219,11 @@ pub async fn decode_again(spec: &ConnectorSpec, defaults: &Defaults, records: &[
 /// Whether whoever creates a view over the source expects rows right away.
 pub fn gives_rows_at_once(spec: &ConnectorSpec) -> bool {
     source(spec).is_ok_and(|source| source.gives_rows_at_once)
+}
+
+/// Refuses a name that is no connector of sinks.
+pub fn check_sink_connector(name: &str) -> Result<()> {
+    sink(&ConnectorSpec { connector: name.to_owned(), ..ConnectorSpec::default() }).map(drop)
 }
 
 /// As [`validate`], for a sink.

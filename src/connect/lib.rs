@@ -30,7 +30,9 @@ mod sink_format;
 mod webhook;
 
 pub use common::{OnError, needs_reach, throttled};
-pub use connectors::{decode_again, fixed_option, gives_rows_at_once, open, open_sink, reach, reach_sink, validate, validate_sink};
+pub use connectors::{
+    check_sink_connector, decode_again, fixed_option, gives_rows_at_once, open, open_sink, reach, reach_sink, validate, validate_sink,
+};
 pub use eddyline_formats::Defaults;
 pub use eddyline_formats::convert::DefaultValues;
 pub use messages::Undecoded;

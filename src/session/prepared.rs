@@ -287,6 +287,10 @@ struct Hook<'a> {
 }
 
 impl SystemTables for Hook<'_> {
+    fn check_sink_connector(&self, name: &str) -> Result<()> {
+        eddyline_connect::check_sink_connector(name)
+    }
+
     fn table(&self, schema: &str, name: &str) -> Option<Arc<dyn TableSource>> {
         if (schema, name) == ("pg_catalog", "pg_settings") {
             let all = self.variables.show_all().into_iter();

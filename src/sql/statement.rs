@@ -69,6 +69,12 @@ pub trait SystemTables: Send + Sync {
     /// A table of `pg_catalog`, `information_schema` or `eddy_catalog`; `None`: no such table.
     fn table(&self, schema: &str, name: &str) -> Option<Arc<dyn TableSource>>;
 
+    /// Refuses a connector that cannot be a sink, before its query is planned for it.
+    fn check_sink_connector(&self, name: &str) -> eddyline_types::Result<()> {
+        let _ = name;
+        Ok(())
+    }
+
     /// Names of all tables of a system schema, for hints; may be empty.
     fn table_names(&self, schema: &str) -> Vec<String> {
         let _ = schema;

@@ -70,7 +70,7 @@ async fn every_message_counts_once() {
     let server = Server::start(dir.path());
     let client = server.connect().await;
     until(&client, "SELECT n FROM totals", |r| r == [[(good.len() + 9).to_string()]]).await;
-    let gaps = rows(&client, "SELECT count(*) > 0 FROM eddy_catalog.errors WHERE kind = 'source' AND message LIKE '%made anew%'").await;
+    let gaps = rows(&client, "SELECT count(*) > 0 FROM eddy_catalog.errors WHERE kind = 'source' AND message LIKE '%was recreated%'").await;
     assert_eq!(gaps, [["t"]]);
 
     // Where a topic ends is known now and then, and told with what is read.

@@ -76,8 +76,11 @@ async fn readers_never_see_an_error_or_an_empty_view() {
     // A server that is killed in the middle starts with the old one.
     let slow = server.connect().await;
     let replacing = tokio::spawn(async move {
-        let _ =
-            slow.batch_execute("CREATE OR REPLACE MATERIALIZED VIEW fresh AS SELECT count(*) AS one FROM t a JOIN t b ON a.v = b.v").await;
+        let _ = slow
+            .batch_execute(
+                "CREATE OR REPLACE MATERIALIZED VIEW fresh AS SELECT count(*) AS one FROM t a JOIN t b ON a.v = b.v JOIN t c ON b.v = c.v",
+            )
+            .await;
     });
     tokio::time::sleep(std::time::Duration::from_millis(300)).await;
     server.kill_hard();

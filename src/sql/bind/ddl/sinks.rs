@@ -28,6 +28,7 @@ pub(super) fn sink_planned(binder: &Binder<'_>, tree: &CreateTree, relation: &mu
             return Err(invalid("a sink needs a connector").with_hint(hint));
         }
     };
+    binder.context.system.check_sink_connector(&connector)?;
     let mut planned = query(binder, tree, relation)?;
     let (format, encode, encode_options) = (tree.format.clone(), tree.encode.clone(), tree.encode_options.clone());
     let mut spec = ConnectorSpec { connector, options, format, encode, encode_options, ..ConnectorSpec::default() };
