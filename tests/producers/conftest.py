@@ -4,6 +4,7 @@ import http.server
 import itertools
 import json
 import os
+import re
 import signal
 import socket
 import subprocess
@@ -52,11 +53,14 @@ class Server:
 
     def start(self, **variables):
         command = [os.environ["TESTED_PROGRAM"], "standalone", "--log", "error", "--data-dir", self.folder]
-        pg, http_port = free_port(), free_port()
-        command += ["--pg-listen", f"127.0.0.1:{pg}", "--http-listen", f"127.0.0.1:{http_port}"]
+        command += ["--pg-listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0"]
         self.process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env=os.environ | variables)
-        assert any("postgres://" in line for line in self.process.stdout), "the server ended before it was ready"
-        self.url, self.http = f"postgres://root@127.0.0.1:{pg}/dev", f"http://127.0.0.1:{http_port}"
+        addresses = {}
+        while len(addresses) < 2:
+            line = self.process.stdout.readline()
+            assert line, "the server ended before it was ready"
+            addresses.update(re.findall(r"(postgres|http)://(?:root@)?([\d.:]+)", line))
+        self.url, self.http = f"postgres://root@{addresses['postgres']}/dev", f"http://{addresses['http']}"
         self.connection = psycopg.connect(self.url, autocommit=True)
 
     def kill(self):
