@@ -239,7 +239,7 @@ impl Column {
     }
 
     /// Appends a whole number. In a date or time column it is Unix time.
-    #[inline]
+    #[inline(always)]
     pub fn push_integer(&mut self, value: i64) -> Result<()> {
         let too_large = |_| out_of_range(&self.data_type, &value.to_string());
         match &mut self.values {

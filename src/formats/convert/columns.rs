@@ -196,7 +196,12 @@ impl<'a> Row<'a> {
             return Some((hint, true));
         }
         let exact = self.names.iter().position(|known| known.as_deref() == Some(name)).map(|at| (at, true));
-        exact.or_else(|| Some((self.names.iter().position(|known| known.as_ref().is_some_and(|k| is_same_folded(name, k)))?, false)))
+        exact.or_else(|| {
+            // Every field that no column reads comes here, in every record.
+            let is_ascii = name.is_ascii();
+            let is_same = |known: &String| if is_ascii { known.eq_ignore_ascii_case(name) } else { is_same_folded(name, known) };
+            Some((self.names.iter().position(|known| known.as_ref().is_some_and(is_same))?, false))
+        })
     }
 
     /// Gives a column its value by one of [`Column`]'s methods.

@@ -100,7 +100,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// A key and the colon behind it.
-    #[inline]
+    #[inline(always)]
     pub fn key(&mut self) -> Result<Cow<'a, str>> {
         if self.peek() != Some(b'"') {
             return Err(self.unexpected("a key in quotes"));
@@ -115,7 +115,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// A string whose opening quote is next: what is between the quotes, and whether it has escapes.
-    #[inline]
+    #[inline(always)]
     pub fn string(&mut self) -> Result<(&'a str, bool)> {
         let start = self.at + 1;
         let (mut i, mut escaped) = (start, false);
@@ -140,7 +140,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// The value that is next, whole.
-    #[inline]
+    #[inline(always)]
     pub fn value(&mut self, depth: u32) -> Result<Value<'a>> {
         if depth > MAX_DEPTH {
             return Err(syntax(format!("nested deeper than {MAX_DEPTH} levels")));
