@@ -6,6 +6,7 @@
 
 use crate::credit::Permit;
 use crate::message::{Issued, Message};
+use eddyline_protocol::watermark::{Watermark, merge_into};
 use eddyline_types::{Chunk, Error, Result};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -22,8 +23,8 @@ pub enum Aligned {
         /// To be dropped when the chunk was consumed.
         permit: Permit,
     },
-    /// All channels have delivered it.
-    Barrier(Arc<Issued>),
+    /// All channels have delivered it. It comes with the minimum of their watermarks.
+    Barrier(Arc<Issued>, Vec<Watermark>),
 }
 
 struct Channel {
@@ -39,6 +40,7 @@ pub struct Aligner {
     /// Channels past the barrier that is being aligned.
     arrived: usize,
     current: Option<Arc<Issued>>,
+    watermarks: Vec<Watermark>,
     /// When the first channel delivered the barrier that is being aligned (monotonic nanoseconds, as the caller gave them).
     first_arrival: Option<u64>,
     /// How long alignment took since the last call of `take_alignment_nanos`.
@@ -49,7 +51,15 @@ impl Aligner {
     /// An aligner for channels with the given ports.
     pub fn new(ports: impl IntoIterator<Item = usize>) -> Self {
         let channels = ports.into_iter().map(|port| Channel { port, past_barrier: false, waiting: VecDeque::new() }).collect();
-        Aligner { channels, ready: VecDeque::new(), arrived: 0, current: None, first_arrival: None, alignment_nanos: 0 }
+        Aligner {
+            channels,
+            ready: VecDeque::new(),
+            arrived: 0,
+            current: None,
+            watermarks: Vec::new(),
+            first_arrival: None,
+            alignment_nanos: 0,
+        }
     }
 
     /// How many channels there are.
@@ -99,6 +109,10 @@ impl Aligner {
                 self.ready.push_back(Aligned::Chunk { port: self.channels[channel].port, chunk, permit });
                 return Ok(());
             }
+            Message::Watermarks(watermarks) => {
+                merge_into(&mut self.watermarks, &watermarks);
+                return Ok(());
+            }
             Message::Barrier(issued) => issued,
         };
         if let Some(current) = &self.current
@@ -115,7 +129,7 @@ impl Aligner {
             return Ok(());
         }
         self.alignment_nanos += now_nanos.saturating_sub(self.first_arrival.take().unwrap_or(now_nanos));
-        self.ready.push_back(Aligned::Barrier(issued));
+        self.ready.push_back(Aligned::Barrier(issued, std::mem::take(&mut self.watermarks)));
         self.current = None;
         self.arrived = 0;
         self.release(now_nanos)
@@ -188,7 +202,7 @@ mod tests {
                 }
                 match aligner.next() {
                     None => {}
-                    Some(Aligned::Barrier(b)) => {
+                    Some(Aligned::Barrier(b, _)) => {
                         assert_eq!(b.barrier.epoch.0, epoch, "seed {seed}");
                         epoch += 1;
                     }

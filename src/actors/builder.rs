@@ -270,8 +270,8 @@ impl Hub {
             entry.dml.get_or_insert(port);
         }
         let mut tables: BTreeMap<TableId, Arc<TableDesc>> = graph.tables.iter().map(|t| (t.id, Arc::new(t.clone()))).collect();
-        if let Head::Backfill { table, .. } = &fragment.head {
-            tables.extend(plan.upstream.get(table).map(|t| (*table, t.clone())));
+        if let Some(table) = fragment.head.upstream_table() {
+            tables.extend(plan.upstream.get(&table).map(|t| (table, t.clone())));
         }
         let figures = Arc::new(ShardFigures { operators: chain.figures(), ..ShardFigures::default() });
         let vnodes = vnode::range_of_shard(shard.index, count);
@@ -360,7 +360,7 @@ impl Hub {
                 let (port, inlet): (DmlPort, DmlInlet) = DmlPort::new(self.config().dml_queue_bytes, widths, generation);
                 (Inlet::Dml(inlet), Some(port))
             }
-            Head::Receive { .. } | Head::Join(_) | Head::Recursion(_) | Head::Backfill { .. } => (Inlet::Channels, None),
+            _ => (Inlet::Channels, None),
         }
     }
 }
@@ -423,6 +423,8 @@ fn ports(head: &Head) -> Vec<(EdgeId, usize)> {
         Head::Join(join) => vec![(join.left.edge, 0), (join.right.edge, 1)],
         Head::Recursion(recursion) => recursion.edges().into_iter().enumerate().map(|(port, edge)| (edge, port)).collect(),
         Head::Backfill { edge, .. } => vec![(*edge, 0)],
+        Head::DynamicFilter(filter) => filter.edges().iter().copied().zip(0..).collect(),
+        Head::TemporalJoin(join) => join.edges.into_iter().zip(0..).collect(),
     }
 }
 
@@ -455,10 +457,7 @@ fn chain(
     shards: u32,
     handover: Arc<Handover>,
 ) -> Result<(Chain, usize)> {
-    let upstream = match &fragment.head {
-        Head::Backfill { table, .. } => plan.upstream.get(table).map(Arc::as_ref),
-        Head::Source { .. } | Head::Dml { .. } | Head::Receive { .. } | Head::Join(_) | Head::Recursion(_) => None,
-    };
+    let upstream = fragment.head.upstream_table().and_then(|table| plan.upstream.get(&table)).map(Arc::as_ref);
     let spec = ShardSpec { graph, shard, shards, upstream, backfill_rows: plan.backfill_rows, handover };
     let label = job.to_string();
     let (mut chain, mut changes_level) = (Chain::default(), 0);

@@ -9,9 +9,10 @@ use crate::figures::{OperatorFigures, ShardFigures, add};
 use crate::records::ErrorLog;
 use crate::state::StateReader;
 use eddyline_env::clock;
-use eddyline_operators::{OpContext, Operator, Step};
+use eddyline_operators::{InletEvent, OpContext, Operator, Step};
 use eddyline_protocol::Barrier;
 use eddyline_protocol::TableWrite;
+use eddyline_protocol::watermark::Watermark;
 use eddyline_types::{Chunk, Error, OperatorId, Result};
 use futures::StreamExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -174,15 +175,40 @@ impl Chain {
     }
 
     /// Closes the epoch in every operator, first to last; what one emits goes through those behind it before they are closed.
-    pub async fn barrier(&mut self, barrier: &Barrier, around: &mut Surroundings) -> Result<(), Failure> {
+    /// Returns the watermarks of the output.
+    pub async fn barrier(
+        &mut self,
+        barrier: &Barrier,
+        mut watermarks: Vec<Watermark>,
+        around: &mut Surroundings,
+    ) -> Result<Vec<Watermark>, Failure> {
         for level in 0..self.levels.len() {
             if around.is_forsaken() {
-                break;
+                return Ok(Vec::new());
             }
+            self.levels[level].cx.watermarks = watermarks;
             self.call(level, around, |operator, cx| operator.barrier(barrier, cx))?;
             self.drain(level, around).await?;
+            let level = &mut self.levels[level];
+            watermarks = std::mem::take(&mut level.cx.watermarks);
+            level.figures.tell_watermarks(level.operator.watermarks(), &self.job);
         }
-        Ok(())
+        Ok(watermarks)
+    }
+
+    /// Whether time has changed something since the last call.
+    pub fn take_changed(&mut self) -> bool {
+        self.levels.iter_mut().fold(false, |any, level| std::mem::take(&mut level.cx.is_changed) | any)
+    }
+
+    /// Tells the operators what happens at the inlet.
+    pub fn observe(&mut self, event: InletEvent<'_>) {
+        self.levels.iter_mut().for_each(|level| level.operator.observe(event));
+    }
+
+    /// When an operator needs a barrier even if no row comes.
+    pub fn wake_at(&self) -> Option<u64> {
+        self.levels.iter().filter_map(|level| level.operator.wake_at()).min()
     }
 
     /// What the operators wrote in the epoch.

@@ -12,6 +12,7 @@ use arrow::buffer::ScalarBuffer;
 use arrow::datatypes::SchemaRef;
 use eddyline_env::clock;
 use eddyline_protocol::connector::action;
+use eddyline_protocol::watermark::Watermark;
 use eddyline_protocol::{Dispatch, Edge, Mutation};
 use eddyline_types::{Chunk, Error, JobId, Result, vnode};
 use std::sync::Arc;
@@ -22,8 +23,8 @@ pub const TARGET_ROWS: usize = 4096;
 /// Whether shard `from` of `senders` has a channel to shard `to` of `receivers`. Every receiver has at least one channel, or it would see no barrier.
 pub fn is_connected(dispatch: &Dispatch, from: u32, senders: u32, to: u32, receivers: u32) -> bool {
     match dispatch {
-        Dispatch::Hash(_) | Dispatch::Broadcast | Dispatch::Single => true,
-        Dispatch::NoShuffle => from == to,
+        Dispatch::Hash(_) | Dispatch::Broadcast | Dispatch::Single | Dispatch::Local | Dispatch::Watermarks => true,
+        Dispatch::NoShuffle | Dispatch::Barriers => from == to,
         Dispatch::Forward => from % receivers == to || to % senders == from,
     }
 }
@@ -73,7 +74,7 @@ impl EdgeOut {
         if outlets.is_empty() {
             return Err(Error::internal(format!("edge {} has no receiver", edge.id)));
         }
-        if edge.dispatch == Dispatch::Forward {
+        if matches!(edge.dispatch, Dispatch::Forward | Dispatch::Local) {
             outlets.sort_by_key(|o| o.shard != from % receivers);
         }
         let columns = (!edge.columns.iter().copied().eq(0..schema.fields().len())).then(|| edge.columns.clone());
@@ -88,6 +89,9 @@ impl EdgeOut {
 
     /// Puts a chunk into the channels' pending lists.
     fn route(&mut self, chunk: &Chunk) -> Result<()> {
+        if matches!(self.edge.dispatch, Dispatch::Watermarks | Dispatch::Barriers) {
+            return Ok(());
+        }
         let chunk = match &self.columns {
             Some(columns) => chunk.project(columns)?,
             None => chunk.clone(),
@@ -108,7 +112,7 @@ impl EdgeOut {
                 self.outlets.iter_mut().for_each(|o| o.add(chunk.clone()));
                 Ok(())
             }
-            Dispatch::Hash(_) | Dispatch::Single | Dispatch::NoShuffle | Dispatch::Forward => {
+            _ => {
                 self.outlets[0].add(chunk);
                 Ok(())
             }
@@ -212,6 +216,17 @@ impl Outputs {
             }
         }
         Ok(())
+    }
+
+    /// Sends the watermarks of the next barrier. Everything must have been flushed.
+    pub fn watermarks(&self, watermarks: Vec<Watermark>) {
+        if watermarks.is_empty() {
+            return;
+        }
+        let watermarks: Arc<[Watermark]> = watermarks.into();
+        for outlet in self.edges.iter().filter(|e| e.edge.dispatch != Dispatch::Barriers).flat_map(|e| &e.outlets) {
+            outlet.to.post(Input::Deliver { channel: outlet.channel, message: Message::Watermarks(watermarks.clone()) });
+        }
     }
 
     /// Sends a barrier over every channel. Everything must have been flushed.

@@ -10,6 +10,7 @@ use crate::hub::Hub;
 use crate::message::{Input, Issued, Message, Post};
 use bytes::{Buf, Bytes};
 use eddyline_env::{clock, spawn};
+use eddyline_protocol::watermark::Watermark;
 use eddyline_protocol::{Barrier, chunk_bytes, codec};
 use eddyline_rpc::{Peer, Receiving, Sending, Stream};
 use eddyline_types::{Error, JobId, NodeId, Result, ShardId};
@@ -60,6 +61,8 @@ enum Header {
     Barrier { to: Vec<(Address, u32)>, attempt: u64, barrier: Barrier },
     /// These chunks were consumed.
     Receipts(Vec<u64>),
+    /// The watermarks of the next barrier.
+    Watermarks { to: Address, channel: u32, watermarks: Vec<Watermark> },
 }
 
 /// All links of a node.
@@ -175,6 +178,9 @@ async fn carry(peer: Peer, mut messages: mpsc::UnboundedReceiver<(Address, u32, 
                     lent.lock().insert(number, permit);
                     write(&sending, &Header::Chunk { to, channel, number }, &rows).await?;
                 }
+                Message::Watermarks(watermarks) => {
+                    write(&sending, &Header::Watermarks { to, channel, watermarks: watermarks.to_vec() }, &[]).await?;
+                }
                 Message::Barrier(issued) => {
                     let mut all = vec![(to, channel)];
                     while let Ok((to, channel, message)) = messages.try_recv() {
@@ -232,6 +238,10 @@ pub(crate) async fn serve(hub: &Arc<Hub>, stream: &mut Stream) -> Result<()> {
                             post.post(Input::Deliver { channel, message: Message::Barrier(issued.clone()) });
                         }
                     }
+                }
+                Header::Watermarks { to, channel, watermarks } => {
+                    let Some(post) = mailbox(to) else { continue };
+                    post.post(Input::Deliver { channel, message: Message::Watermarks(watermarks.into()) });
                 }
                 Header::Receipts(_) => return Err(Error::internal("a receipt for nothing")),
             }

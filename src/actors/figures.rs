@@ -1,6 +1,8 @@
 //! Figures of a shard: what it did and how it spent its time. Written by its task, read by the system catalog and the metrics.
 
+use eddyline_protocol::codec::{added_in, since};
 use eddyline_protocol::control::JobFigure;
+use eddyline_protocol::watermark::WatermarkStatus;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,6 +22,8 @@ pub struct OperatorFigures {
     pub state_rows: AtomicU64,
     /// Bytes of its state, at the last barrier.
     pub state_bytes: AtomicU64,
+    /// Its watermarks, at the last barrier.
+    pub watermarks: parking_lot::Mutex<Vec<WatermarkStatus>>,
 }
 
 /// Counters of one shard since it was built. All durations in nanoseconds.
@@ -133,11 +137,25 @@ pub struct OperatorDetail {
     pub busy_micros: u64,
     pub state_rows: u64,
     pub state_bytes: u64,
+    #[serde(deserialize_with = "since::<12, _, _>", serialize_with = "added_in::<12, _, _>")]
+    pub watermarks: Vec<WatermarkStatus>,
 }
 
 impl OperatorFigures {
+    /// Takes the watermarks of a barrier, and counts the rows that were set aside since the last one.
+    pub(crate) fn tell_watermarks(&self, latest: Vec<WatermarkStatus>, job: &str) {
+        if latest.is_empty() {
+            return;
+        }
+        let total = |all: &[WatermarkStatus]| all.iter().map(|status| status.late_rows).sum::<u64>();
+        let mut told = self.watermarks.lock();
+        metrics::counter!("eddyline_late_rows_total", "job" => job.to_owned()).increment(total(&latest).saturating_sub(total(&told)));
+        *told = latest;
+    }
+
     pub(crate) fn detail(&self) -> OperatorDetail {
         OperatorDetail {
+            watermarks: self.watermarks.lock().clone(),
             name: self.name.clone(),
             rows_in: get(&self.rows_in),
             rows_out: get(&self.rows_out),

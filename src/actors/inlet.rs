@@ -50,8 +50,12 @@ pub fn connectors() -> OpenSource {
 
 /// What an inlet gave.
 pub enum Inflow {
-    /// From a source's reader.
-    Batch(SourceBatch),
+    /// From a source's reader, with the time at which it was read, in microseconds since 1970.
+    Batch(SourceBatch, u64),
+    /// The reader is opened anew.
+    Restarted,
+    /// A bounded source has given its last row.
+    Ended,
     /// Statements, in order.
     Statements(Vec<DmlRequest>),
 }
@@ -79,7 +83,7 @@ impl Inlet {
     pub async fn wait(&mut self, gate: &Gate) -> Result<Inflow> {
         match self {
             Inlet::Channels => std::future::pending().await,
-            Inlet::Source(source) => source.wait(gate).await.map(Inflow::Batch),
+            Inlet::Source(source) => source.wait(gate).await,
             Inlet::Dml(dml) => dml.wait(gate).await,
         }
     }
@@ -87,21 +91,21 @@ impl Inlet {
 
 enum Feed {
     Closed,
-    Ahead(mpsc::Receiver<Result<SourceBatch>>, spawn::JoinHandle<()>),
+    Ahead(mpsc::Receiver<Result<Inflow>>, spawn::JoinHandle<()>),
     Inline(Box<dyn SourceReader>),
 }
 
 impl Feed {
     /// The next batch; for ever if there will be none. Cancel-safe.
-    async fn next(&mut self, max_rows: usize) -> Result<SourceBatch> {
+    async fn next(&mut self, max_rows: usize) -> Result<Inflow> {
         match self {
             Feed::Closed => std::future::pending().await,
             Feed::Ahead(batches, _) => batches.recv().await.unwrap_or_else(|| Err(Error::internal("the reader of a source ended"))),
             Feed::Inline(reader) => match reader.next(max_rows).await? {
-                Some(batch) => Ok(batch),
+                Some(batch) => Ok(Inflow::Batch(batch, clock::unix_micros())),
                 None => {
                     *self = Feed::Closed;
-                    std::future::pending().await
+                    Ok(Inflow::Ended)
                 }
             },
         }
@@ -233,6 +237,11 @@ impl SourceInlet {
         self.offsets_table
     }
 
+    /// Whether the source has a watermark.
+    pub fn has_watermark(&self) -> bool {
+        self.opening.spec.has_watermark
+    }
+
     /// Takes stored offsets, before `start`.
     pub fn restore(&mut self, rows: &RecordBatch) -> Result<()> {
         let (splits, offsets) = (text(rows, 0)?, text(rows, 1)?);
@@ -259,8 +268,12 @@ impl SourceInlet {
             };
             loop {
                 let message = match reader.next(max_rows).await {
-                    Ok(Some(batch)) => Ok(batch),
-                    Ok(None) => return std::future::pending().await,
+                    Ok(Some(batch)) => Ok(Inflow::Batch(batch, clock::unix_micros())),
+                    Ok(None) => {
+                        // The shard may be gone.
+                        let _ = tx.send(Ok(Inflow::Ended)).await;
+                        return std::future::pending().await;
+                    }
                     Err(error) => Err(error),
                 };
                 let failed = message.is_err();
@@ -273,7 +286,7 @@ impl SourceInlet {
         Ok(())
     }
 
-    async fn wait(&mut self, gate: &Gate) -> Result<SourceBatch> {
+    async fn wait(&mut self, gate: &Gate) -> Result<Inflow> {
         if self.paused {
             return std::future::pending().await;
         }
@@ -287,6 +300,7 @@ impl SourceInlet {
                 *self.figures.outage.lock() = None;
                 self.start().await?;
                 self.stale = false;
+                return Ok(Inflow::Restarted);
             }
             tokio::select! {
                 biased;

@@ -5,6 +5,7 @@
 
 use crate::credit::Permit;
 use eddyline_protocol::Barrier;
+use eddyline_protocol::watermark::Watermark;
 use eddyline_types::Chunk;
 use std::sync::Arc;
 
@@ -24,6 +25,8 @@ pub struct Issued {
 pub enum Message {
     /// Rows. The permit returns to the sender when the chunk was consumed.
     Chunk(Chunk, Permit),
+    /// The watermarks of the barrier that follows. They need no credit either.
+    Watermarks(Arc<[Watermark]>),
     /// The end of an epoch. Needs no credit, stays behind the chunks before it.
     Barrier(Arc<Issued>),
 }

@@ -2,6 +2,7 @@
 //!
 //! At most `MAX_RECORDS_PER_EPOCH` records a shard and epoch are kept; the rest is counted and told in one more record.
 //! The id is a hash of the shard's operator and of what failed, so equal failures of one epoch are one record.
+//! Late rows are data: each is kept, and they are numbered.
 
 use arrow::array::{ArrayRef, BinaryBuilder, Int32Array, Int64Array, Int64Builder, RecordBatch, StringBuilder, TimestampMicrosecondArray};
 use arrow::compute;
@@ -22,6 +23,8 @@ pub struct ErrorLog {
     records: BTreeMap<(Arc<str>, i64), ErrorRecord>,
     /// Records that were not kept, in this epoch.
     surplus: u64,
+    /// Late and future rows, in this epoch.
+    set_aside: usize,
     /// All records so far.
     total: u64,
 }
@@ -29,14 +32,19 @@ pub struct ErrorLog {
 impl ErrorLog {
     /// An empty log; without a table records are only counted.
     pub fn new(job: JobId, shard: u32, table: Option<TableDesc>) -> Self {
-        ErrorLog { job, shard, table, records: BTreeMap::new(), surplus: 0, total: 0 }
+        ErrorLog { job, shard, table, records: BTreeMap::new(), surplus: 0, set_aside: 0, total: 0 }
     }
 
     /// Takes what an operator recorded.
     pub fn take(&mut self, operator: &Arc<str>, records: &mut Vec<ErrorRecord>) {
-        self.total += records.len() as u64;
         for record in records.drain(..) {
-            if self.records.len() >= report::MAX_RECORDS_PER_EPOCH {
+            if [report::LATE, report::FUTURE].contains(&record.kind.as_str()) {
+                self.set_aside += 1;
+                self.records.insert((operator.clone(), i64::from(self.shard) << 40 | self.set_aside as i64), record);
+                continue;
+            }
+            self.total += 1;
+            if self.records.len() - self.set_aside >= report::MAX_RECORDS_PER_EPOCH {
                 self.surplus += 1;
                 continue;
             }
@@ -60,6 +68,7 @@ impl ErrorLog {
             self.records.insert((operator, id), record);
             self.surplus = 0;
         }
+        self.set_aside = 0;
         let records = std::mem::take(&mut self.records);
         let Some(table) = &self.table else { return Ok(None) };
         if records.is_empty() {

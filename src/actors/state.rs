@@ -9,6 +9,7 @@ use eddyline_env::{clock, spawn};
 use eddyline_operators::{StateRequest, StateRows};
 use eddyline_protocol::TableDesc;
 use eddyline_store::{ScanOptions, Store};
+use eddyline_types::key::KeyRange;
 use eddyline_types::{Epoch, Error, Result, TableId, VNode};
 use futures::stream::{BoxStream, StreamExt};
 use std::collections::BTreeMap;
@@ -73,9 +74,14 @@ impl StateReader {
     /// The answer to a request, in one or more parts; the last one says so.
     pub async fn answer(&self, request: StateRequest) -> Result<BoxStream<'static, Result<StateRows>>> {
         match request {
-            StateRequest::Load(table) => self.load(table),
+            StateRequest::Load(table) => self.load(table, self.range(None)),
+            StateRequest::LoadShared(table) => self.load(table, (Bound::Unbounded, Bound::Unbounded)),
+            StateRequest::Range { table, range, limit, reverse } => {
+                let rows = self.read(table, range, limit, reverse).await?;
+                Ok(futures::stream::once(async { Ok(rows) }).boxed())
+            }
             StateRequest::Read { table, position, limit } => {
-                let rows = self.read(table, position, limit).await?;
+                let rows = self.read(table, self.range(position), limit, false).await?;
                 Ok(futures::stream::once(async { Ok(rows) }).boxed())
             }
             StateRequest::Get { table, keys } => {
@@ -86,20 +92,20 @@ impl StateReader {
         }
     }
 
-    fn load(&self, table: TableId) -> Result<BoxStream<'static, Result<StateRows>>> {
+    fn load(&self, table: TableId, range: KeyRange) -> Result<BoxStream<'static, Result<StateRows>>> {
         let desc = self.table(table)?;
         let end = StateRows { table, rows: RecordBatch::new_empty(desc.schema.clone()), keys: None, last: true };
         let end = futures::stream::once(async { Ok(end) });
         if self.base == Epoch::ZERO {
             return Ok(end.boxed());
         }
-        let rows = self.scan(table, self.base, ScanOptions { range: self.range(None), ..ScanOptions::default() });
+        let rows = self.scan(table, self.base, ScanOptions { range, ..ScanOptions::default() });
         Ok(rows.map(move |batch| batch.map(|rows| StateRows { table, rows, keys: None, last: false })).chain(end).boxed())
     }
 
-    async fn read(&self, table: TableId, position: Option<Vec<u8>>, limit: usize) -> Result<StateRows> {
+    async fn read(&self, table: TableId, range: KeyRange, limit: usize, reverse: bool) -> Result<StateRows> {
         let desc = self.table(table)?.clone();
-        let options = ScanOptions { range: self.range(position), limit: Some(limit), with_keys: true, ..ScanOptions::default() };
+        let options = ScanOptions { range, reverse, limit: Some(limit), with_keys: true, ..ScanOptions::default() };
         let mut scan = self.scan(table, self.last_barrier, options);
         let (mut batches, mut keys) = (Vec::new(), Vec::new());
         while let Some(batch) = scan.next().await {
@@ -166,7 +172,7 @@ impl StateReader {
         self.scan(table, self.base, ScanOptions::default())
     }
 
-    fn range(&self, position: Option<Vec<u8>>) -> (Bound<Vec<u8>>, Bound<Vec<u8>>) {
+    fn range(&self, position: Option<Vec<u8>>) -> KeyRange {
         let start = match position {
             Some(position) => Bound::Excluded(position),
             None => Bound::Included(self.vnodes.start.to_be_bytes().to_vec()),

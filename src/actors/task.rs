@@ -12,11 +12,15 @@ use crate::inlet::{DmlRequest, Inflow, Inlet};
 use crate::memory::Share;
 use crate::message::{Input, Issued};
 use eddyline_env::{clock, failpoint};
+use eddyline_operators::InletEvent;
+use eddyline_operators::time::splits::STATEMENTS;
+use eddyline_protocol::watermark::{ReadProgress, Watermark};
 use eddyline_protocol::{Barrier, Edge, Mutation};
 use eddyline_types::{Chunk, Epoch, JobId, Result, ShardId};
 use futures::StreamExt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
 /// Who a task is.
@@ -67,8 +71,10 @@ pub struct Task {
 }
 
 enum Event {
-    Chunk(Aligned),
+    Aligned(Aligned),
     Barrier(Arc<Issued>),
+    /// An operator needs a barrier.
+    Timer,
     Inflow(Inflow),
     Background,
     /// Nobody can send any more.
@@ -120,10 +126,8 @@ impl Task {
                 }
             }
             add_queue(self);
-            match self.aligner.next() {
-                Some(Aligned::Barrier(issued)) => return Ok(Event::Barrier(issued)),
-                Some(chunk) => return Ok(Event::Chunk(chunk)),
-                None => {}
+            if let Some(aligned) = self.aligner.next() {
+                return Ok(Event::Aligned(aligned));
             }
             if !gave_way {
                 // The mailbox's handler may have messages that it could not hand over while this task was busy.
@@ -145,6 +149,7 @@ impl Task {
                 continue;
             }
             let gate = self.around.reader.gate().clone();
+            let wake_at = if self.started && !self.woke && !self.around.is_forsaken() { self.chain.wake_at() } else { None };
             tokio::select! {
                 biased;
                 input = self.inbox.recv() => {
@@ -156,6 +161,7 @@ impl Task {
                 inflow = self.inlet.wait(&gate), if self.started => {
                     return inflow.map(Event::Inflow).map_err(Failure::of_shard(&self.identity.head));
                 }
+                () = alarm(wake_at) => return Ok(Event::Timer),
             }
         }
     }
@@ -177,12 +183,14 @@ impl Task {
         let edges = std::mem::take(&mut self.edges);
         self.connect(edges).map_err(Failure::of_shard("Dispatch"))?;
         match event {
-            Event::Chunk(Aligned::Chunk { port, chunk, permit }) => {
+            Event::Aligned(Aligned::Chunk { port, chunk, permit }) => {
                 add(&self.around.figures.rows_in, chunk.num_rows() as u64);
                 self.chain.push(0, port, chunk, &mut self.around).await.or_else(|failure| self.contain(failure))?;
                 drop(permit);
             }
-            Event::Barrier(issued) | Event::Chunk(Aligned::Barrier(issued)) => return self.barrier(issued).await,
+            Event::Barrier(issued) => return self.barrier(issued, Vec::new()).await,
+            Event::Aligned(Aligned::Barrier(issued, watermarks)) => return self.barrier(issued, watermarks).await,
+            Event::Timer => self.enter(0, true),
             Event::Inflow(inflow) => self.inflow(inflow).await.or_else(|failure| self.contain(failure))?,
             Event::Background => {
                 let rows = self.chain.background(&mut self.around).await.or_else(|failure| self.contain(failure).map(|()| 0))?;
@@ -206,10 +214,18 @@ impl Task {
 
     async fn inflow(&mut self, inflow: Inflow) -> Result<(), Failure> {
         match inflow {
-            Inflow::Batch(mut batch) => {
-                self.around.errors.take(&self.identity.head, &mut batch.errors);
+            Inflow::Restarted => self.chain.observe(InletEvent::Interrupted),
+            Inflow::Ended => self.chain.observe(InletEvent::Ended),
+            Inflow::Batch(mut batch, read_at) => {
                 let rows = batch.rows.num_rows();
-                self.enter(rows, true);
+                // A heartbeat needs no barrier.
+                self.enter(rows, !batch.offsets.is_empty() || !batch.errors.is_empty());
+                self.around.errors.take(&self.identity.head, &mut batch.errors);
+                if matches!(&self.inlet, Inlet::Source(source) if source.has_watermark()) {
+                    let progress = batch.complete_progress();
+                    self.chain.observe(InletEvent::Batch(progress.read_at.unwrap_or(read_at), progress));
+                    batch.outage.iter().for_each(|_| self.chain.observe(InletEvent::Interrupted));
+                }
                 if rows > 0 {
                     let chunk = match batch.weights.take() {
                         Some(weights) => Chunk::new(batch.rows, weights.into()).map_err(Failure::of_shard(&self.identity.head))?,
@@ -223,6 +239,8 @@ impl Task {
             }
             Inflow::Statements(statements) => {
                 self.enter(0, true);
+                let progress = ReadProgress { backlog: vec![STATEMENTS.to_owned()], ..ReadProgress::default() };
+                self.chain.observe(InletEvent::Batch(clock::unix_micros(), &progress));
                 for group in together(statements) {
                     self.statements(group).await?;
                 }
@@ -254,7 +272,7 @@ impl Task {
         add(&self.around.figures.rows_in, rows as u64);
     }
 
-    async fn barrier(&mut self, issued: Arc<Issued>) -> Result<bool, Failure> {
+    async fn barrier(&mut self, issued: Arc<Issued>, watermarks: Vec<Watermark>) -> Result<bool, Failure> {
         let barrier = &issued.barrier;
         failpoint::hit_labelled("actors_barrier", &self.identity.job.to_string());
         if let Inlet::Dml(dml) = &mut self.inlet
@@ -267,10 +285,16 @@ impl Task {
         }
         // What is upstream of the barrier is readable at its epoch: a backfill reads its first page in here.
         self.around.reader.last_barrier = barrier.epoch;
-        self.chain.barrier(barrier, &mut self.around).await.or_else(|failure| self.contain(failure))?;
+        let closed = self.chain.barrier(barrier, watermarks, &mut self.around).await;
+        let watermarks = closed.or_else(|failure| self.contain(failure).map(|()| Vec::new()))?;
+        if self.chain.take_changed() {
+            // Meta takes a checkpoint after an epoch with rows.
+            self.entered = self.entered.max(1);
+        }
         self.around.outputs.flush().await.map_err(Failure::of_shard("Dispatch"))?;
         self.write(barrier).map_err(Failure::of_shard("Store"))?;
         self.connect(self.attached(barrier.mutation.as_deref())).map_err(Failure::of_shard("Dispatch"))?;
+        self.around.outputs.watermarks(watermarks);
         self.around.outputs.barrier(&issued);
         if let Some(mutation) = &barrier.mutation {
             self.around.outputs.detach(mutation);
@@ -321,7 +345,10 @@ impl Task {
             Inlet::Channels => {}
             Inlet::Source(source) => {
                 match barrier.mutation.as_deref() {
-                    Some(Mutation::Pause) => source.paused = true,
+                    Some(Mutation::Pause) => {
+                        source.paused = true;
+                        self.chain.observe(InletEvent::Interrupted);
+                    }
                     Some(Mutation::Resume) => source.paused = false,
                     Some(Mutation::Attach { .. } | Mutation::Drop { .. }) | None => {}
                 }
@@ -338,7 +365,7 @@ impl Task {
     /// Takes note of the size of the state, and makes room if all shards hold too much.
     fn measure(&mut self, is_checkpoint: bool) -> Result<(), Failure> {
         let mut bytes = self.chain.measure_state();
-        if let Some(share) = self.memory.tell(bytes)
+        if let Some(share) = self.memory.tell(bytes).or_else(|| failpoint::hit("actors_evict").then_some(0.3))
             && is_checkpoint
         {
             self.chain.evict(share, &mut self.around)?;
@@ -365,6 +392,15 @@ impl Task {
             rows: std::mem::take(&mut self.entered),
             is_backfilled: self.identity.is_backfill && self.chain.is_backfilled(),
         });
+    }
+}
+
+/// Waits for a time of the wall clock, which may step meanwhile.
+async fn alarm(micros: Option<u64>) {
+    const RECHECK_MICROS: u64 = 1_000_000;
+    let Some(micros) = micros else { return std::future::pending().await };
+    while let Some(left @ 1..) = micros.checked_sub(clock::unix_micros()) {
+        clock::sleep(Duration::from_micros(left.min(RECHECK_MICROS))).await;
     }
 }
 

@@ -45,6 +45,7 @@ pub use webhook::{is_signed_webhook, webhook_rows};
 use arrow::array::RecordBatch;
 use async_trait::async_trait;
 use eddyline_protocol::ErrorRecord;
+use eddyline_protocol::watermark::ReadProgress;
 use eddyline_types::{Error, Result};
 use std::collections::BTreeMap;
 use xxhash_rust::xxh3::xxh3_64;
@@ -95,12 +96,28 @@ pub struct SourceBatch {
     pub ends: Offsets,
     /// Why the reader cannot go on at the moment. A batch is given when this changes.
     pub outage: Option<String>,
+    /// For a source with a watermark.
+    pub progress: ReadProgress,
 }
 
 impl SourceBatch {
     /// New rows.
     pub fn new(rows: RecordBatch, errors: Vec<ErrorRecord>, offsets: Offsets) -> Self {
-        SourceBatch { rows, errors, offsets, weights: None, ends: Offsets::new(), outage: None }
+        SourceBatch { rows, errors, offsets, weights: None, ends: Offsets::new(), outage: None, progress: ReadProgress::default() }
+    }
+
+    /// With the splits that have more to give at once.
+    fn with_backlog(mut self, splits: impl Iterator<Item = impl ToString>) -> Self {
+        self.progress.backlog = splits.map(|split| split.to_string()).collect();
+        self
+    }
+
+    /// Its progress, with a run for every split whose offset changed. If the reader told of none, the first split gave all rows.
+    pub fn complete_progress(&mut self) -> &ReadProgress {
+        let mut rows = if self.progress.runs.is_empty() { self.rows.num_rows() } else { 0 };
+        let splits = self.offsets.keys().filter(|split| !is_note(split));
+        self.progress.runs.extend(splits.map(|split| (split.clone(), std::mem::take(&mut rows))));
+        &self.progress
     }
 }
 
@@ -110,6 +127,7 @@ impl SourceBatch {
 /// `next` waits until there is something (honouring rate limits and polling for new files by itself) and is cancel-safe: a dropped call loses no row.
 /// Transient trouble (a store that is away) is retried inside with back-off; an error ends the reader and fails the job's domain.
 /// The rows of a batch are those between the previous and the new offsets, always the same ones for the same offsets.
+/// If the source has a watermark, a reader that is caught up gives an empty batch from time to time: only that lets its splits become idle.
 #[async_trait]
 pub trait SourceReader: Send {
     /// The next batch of at most about `max_rows` rows; `Ok(None)`: the source is bounded and finished.

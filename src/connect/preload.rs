@@ -101,7 +101,8 @@ impl SourceReader for PreloadReader {
         let columns = self.positions.iter().map(|&p| chunk.column(p).clone()).collect();
         let rows = RecordBatch::try_new(self.schema.clone(), columns)?;
         *given += 1;
-        Ok(Some(SourceBatch::new(rows, vec![], Offsets::from([(split.to_string(), given.to_string())]))))
+        let batch = SourceBatch::new(rows, vec![], Offsets::from([(split.to_string(), given.to_string())]));
+        Ok(Some(batch.with_backlog(self.splits.iter().filter(|split| left(split)).map(|(split, _)| split))))
     }
 }
 

@@ -13,12 +13,14 @@ pub struct RelationSource {
     pub schema: SchemaRef,
     /// The moment at which it is read: an epoch or Unix seconds as an integer, or a time; `None`: the present.
     pub as_of: Option<Expr>,
+    /// `FOR SYSTEM_TIME AS OF PROCTIME()` in a view: rows are looked up, and changes are not followed.
+    pub is_lookup: bool,
 }
 
 impl RelationSource {
     /// A relation as it is now. Its key is not declared: DataFusion derives wrong dependencies from it under outer joins and grouping sets.
     pub fn new(relation: ObjectId, schema: SchemaRef) -> Self {
-        RelationSource { relation, schema, as_of: None }
+        RelationSource { relation, schema, as_of: None, is_lookup: false }
     }
 }
 

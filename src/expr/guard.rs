@@ -17,7 +17,13 @@ use datafusion::scalar::ScalarValue;
 
 /// [`guarded`] for all expressions of an optimised plan.
 pub fn guard_plan(plan: LogicalPlan) -> Result<LogicalPlan> {
-    Ok(plan.transform_down_with_subqueries(|node| node.map_own(|e| if may_fail(&e) { guard(e) } else { Ok(Transformed::no(e)) }))?.data)
+    guard_plan_except(plan, |_| false)
+}
+
+/// The same, but for expressions that the caller takes apart and guards itself.
+pub fn guard_plan_except(plan: LogicalPlan, is_left: impl Fn(&Expr) -> bool) -> Result<LogicalPlan> {
+    let one = |e: Expr| if may_fail(&e) && !is_left(&e) { guard(e) } else { Ok(Transformed::no(e)) };
+    Ok(plan.transform_down_with_subqueries(|node| node.map_own(one))?.data)
 }
 
 /// The expression, with what may fail computed only where what stands beside it leaves the answer open.

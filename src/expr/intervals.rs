@@ -35,6 +35,11 @@ pub fn span(expr: Expr) -> Expr {
     FUNCTION.call(vec![expr])
 }
 
+/// The interval in a call of [`span`].
+pub fn spanned(expr: &Expr) -> Option<&Expr> {
+    if let Expr::ScalarFunction(call) = expr { call.args.first().filter(|_| call.func == *FUNCTION) } else { None }
+}
+
 /// `eddy_span(interval)`.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Span {

@@ -42,7 +42,9 @@ static STATE: LazyLock<SessionState> = LazyLock::new(|| {
     for function in ordered_sets::all() {
         state.register_udaf(function).expect("the registry takes every function");
     }
-    state.register_udwf(crate::frames::function()).expect("the registry takes every function");
+    for function in [crate::frames::function(), crate::time_frames::session(), crate::time_frames::as_of()] {
+        state.register_udwf(function).expect("the registry takes every function");
+    }
     state
 });
 
@@ -115,6 +117,7 @@ pub fn our_functions() -> Vec<Arc<ScalarUDF>> {
     all.extend(dates::all());
     all.extend(functions::all());
     all.extend(time_windows::all());
+    all.push(crate::processing_time::function());
     all.extend(statistics::all());
     all
 }

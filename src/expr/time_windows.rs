@@ -1,30 +1,51 @@
 //! Windows of time: `eddy_tumble(time, size)` and `eddy_hop(time, slide, size)`, what TUMBLE and HOP in FROM call. Windows are counted from 1970-01-01.
+//!
+//! Each function may have two more arguments: an offset and a time zone, whose wall clock the bounds then follow.
 
 use crate::assignment::assign;
 use crate::pg_types::TIMESTAMP;
-use arrow::array::{Array, ArrayRef, AsArray, ListBuilder, PrimitiveArray, TimestampMicrosecondArray, TimestampMicrosecondBuilder};
+use arrow::array::{Array, ArrayRef, AsArray, ListBuilder, TimestampMicrosecondArray, TimestampMicrosecondBuilder};
 use arrow::datatypes::{DataType, Field, IntervalMonthDayNano, IntervalMonthDayNanoType, TimestampMicrosecondType};
 use chrono::{DateTime, Datelike, Months, NaiveDate, NaiveDateTime};
 use datafusion::common::Result;
 use datafusion::error::DataFusionError;
-use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility};
+use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, TypeSignature, Volatility};
+use eddyline_types::time_zone::Zone;
 use eddyline_types::{Error, SqlState};
 use std::sync::Arc;
 
-const DAY: i64 = 86_400_000_000;
+const HOUR: i64 = 3_600_000_000;
+const DAY: i64 = 24 * HOUR;
 /// Windows that one row may be in.
 const MAX_WINDOWS: usize = 10_000;
 
-/// Both functions.
+/// `(start, slide, size)`: the end of a window.
+pub const WINDOW_END: &str = "eddy_window_end";
+/// `(time, slide, size)`: the start of the first window that ends after a time, whether or not it contains it.
+pub const FIRST_WINDOW: &str = "eddy_first_window";
+
+/// All functions.
 pub fn all() -> Vec<Arc<ScalarUDF>> {
-    let function = |name, arguments, hops| TimeWindow { name, hops, signature: Signature::any(arguments, Volatility::Immutable) };
-    [function("eddy_tumble", 2, false), function("eddy_hop", 3, true)].into_iter().map(|f| Arc::new(ScalarUDF::from(f))).collect()
+    let function = |(name, arguments, result): (&'static str, usize, WindowResult)| {
+        let signature = Signature::one_of(vec![TypeSignature::Any(arguments), TypeSignature::Any(arguments + 2)], Volatility::Immutable);
+        Arc::new(ScalarUDF::from(TimeWindow { name, result, signature }))
+    };
+    use WindowResult::{End, First, Start, Starts};
+    [("eddy_tumble", 2, Start), ("eddy_hop", 3, Starts), (WINDOW_END, 3, End), (FIRST_WINDOW, 3, First)].map(function).into()
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum WindowResult {
+    Start,
+    Starts,
+    End,
+    First,
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct TimeWindow {
     name: &'static str,
-    hops: bool,
+    result: WindowResult,
     signature: Signature,
 }
 
@@ -101,33 +122,115 @@ fn out_of_range() -> DataFusionError {
     external(Error::user(SqlState::DATETIME_OVERFLOW, "timestamp out of range"))
 }
 
-impl TimeWindow {
-    fn spans(&self, args: &ScalarFunctionArgs) -> Result<Vec<PrimitiveArray<IntervalMonthDayNanoType>>> {
-        let one = |arg: &ColumnarValue| {
-            let array = arg.to_array(args.number_rows)?;
-            array
-                .as_primitive_opt::<IntervalMonthDayNanoType>()
-                .cloned()
-                .ok_or_else(|| external(Error::user(SqlState::DATATYPE_MISMATCH, "the size of a window is an INTERVAL")))
-        };
-        args.args[1..].iter().map(one).collect()
+/// The windows of one call. A *bound* is a multiple of the slide: the wall-clock time of a window's start, less the offset.
+#[derive(Clone, Copy)]
+struct WindowGrid {
+    slide: Span,
+    size: Span,
+    offset: i64,
+    zone: Option<Zone>,
+}
+
+impl WindowGrid {
+    fn new(slide: Span, size: Span, offset: IntervalMonthDayNano, zone: Option<Zone>) -> Result<Self> {
+        /// 2025-01-01.
+        const ALIGNED_AT: i64 = 1_735_689_600_000_000;
+        if offset.months != 0 {
+            return Err(external(Error::user(SqlState::INVALID_PARAMETER_VALUE, "the offset of a window cannot have months")));
+        }
+        let offset = i64::from(offset.days)
+            .checked_mul(DAY)
+            .and_then(|days| days.checked_add(offset.nanoseconds / 1000))
+            .ok_or_else(out_of_range)?;
+        Ok(match (zone, slide) {
+            // Short windows keep their length when clocks change, and a repeated hour gets its own.
+            (Some(zone), Span::Micros(..=HOUR)) => {
+                WindowGrid { slide, size, offset: offset - (zone.to_local(ALIGNED_AT) - ALIGNED_AT), zone: None }
+            }
+            _ => WindowGrid { slide, size, offset, zone },
+        })
+    }
+
+    /// When the wall clock first shows a bound.
+    fn instant(self, bound: i64) -> Option<i64> {
+        let local = bound.checked_add(self.offset)?;
+        let Some(zone) = self.zone else { return Some(local) };
+        let later = zone.to_instant(local);
+        let earlier = local.checked_sub(i64::from(zone.offset_at(later.checked_sub(DAY)?)) * 1_000_000)?;
+        Some(if zone.to_local(earlier) == local { earlier } else { later })
+    }
+
+    /// The last bound that is not after an instant.
+    fn bound(self, at: i64) -> Option<i64> {
+        let Some(zone) = self.zone else { return self.slide.start(at.checked_sub(self.offset)?) };
+        let near = self.slide.start(zone.to_local(at).checked_sub(self.offset)?)?;
+        [self.slide.add(near)?, near, self.slide.subtract(near)?]
+            .into_iter()
+            .find(|bound| self.instant(*bound).is_some_and(|start| start <= at))
+    }
+
+    fn end(self, bound: i64) -> Option<i64> {
+        self.instant(self.size.add(bound)?)
+    }
+
+    /// The starts of all windows that hold a time, the earliest first.
+    fn starts(self, at: i64, out: &mut Vec<i64>) -> Result<()> {
+        out.clear();
+        let mut bound = self.bound(at).ok_or_else(out_of_range)?;
+        while self.end(bound).ok_or_else(out_of_range)? > at {
+            if out.len() == MAX_WINDOWS {
+                let message = format!("a row would be in more than {MAX_WINDOWS} windows");
+                return Err(external(Error::user(SqlState::LIMIT_EXCEEDED, message)));
+            }
+            out.push(self.instant(bound).ok_or_else(out_of_range)?);
+            bound = self.slide.subtract(bound).ok_or_else(out_of_range)?;
+        }
+        out.reverse();
+        Ok(())
     }
 }
 
-/// The starts of all windows that hold a time, the earliest first.
-fn starts(at: i64, slide: Span, size: Span, out: &mut Vec<i64>) -> Result<()> {
-    out.clear();
-    let mut start = slide.start(at).ok_or_else(out_of_range)?;
-    while size.add(start).ok_or_else(out_of_range)? > at {
-        if out.len() == MAX_WINDOWS {
-            let message = format!("a row would be in more than {MAX_WINDOWS} windows");
-            return Err(external(Error::user(SqlState::LIMIT_EXCEEDED, message)));
-        }
-        out.push(start);
-        start = slide.subtract(start).ok_or_else(out_of_range)?;
+impl TimeWindow {
+    /// The windows of each row; `None` where an argument is NULL.
+    fn grids(args: &ScalarFunctionArgs) -> Result<impl Fn(usize) -> Result<Option<WindowGrid>>> {
+        let (spans, zone) = match &args.args[1..] {
+            [spans @ .., ColumnarValue::Scalar(zone)] if spans.len() > 1 && zone.try_as_str().is_some() => {
+                (spans, zone.try_as_str().flatten())
+            }
+            spans => (spans, None),
+        };
+        let has_offset = zone.is_some();
+        let zone = zone.filter(|name| *name != "UTC").map(Zone::named).transpose().map_err(external)?;
+        let is_constant = spans.iter().all(|span| matches!(span, ColumnarValue::Scalar(_)));
+        let one = |arg: &ColumnarValue| {
+            let array = arg.to_array(if is_constant { 1 } else { args.number_rows })?;
+            let wrong = || external(Error::user(SqlState::DATATYPE_MISMATCH, "the size of a window is an INTERVAL"));
+            array.as_primitive_opt::<IntervalMonthDayNanoType>().cloned().ok_or_else(wrong)
+        };
+        let spans = spans.iter().map(one).collect::<Result<Vec<_>>>()?;
+        let of_row = move |row: usize| {
+            let size = spans.len() - 1 - usize::from(has_offset);
+            let offset = if has_offset { spans[size + 1].value(row) } else { IntervalMonthDayNano::ZERO };
+            let grid = || WindowGrid::new(Span::of(spans[0].value(row))?, Span::of(spans[size].value(row))?, offset, zone);
+            spans.iter().all(|span| span.is_valid(row)).then(grid).transpose()
+        };
+        let constant = is_constant.then(|| of_row(0).ok()).flatten();
+        Ok(move |row: usize| constant.map_or_else(|| of_row(if is_constant { 0 } else { row }), Ok))
     }
-    out.reverse();
-    Ok(())
+
+    fn single(&self, grid: WindowGrid, at: i64) -> Result<i64> {
+        let bound = grid.bound(at).ok_or_else(out_of_range)?;
+        let found = match self.result {
+            WindowResult::Start | WindowResult::Starts => grid.instant(bound),
+            WindowResult::End => grid.end(bound),
+            WindowResult::First => {
+                let mut starts = Vec::new();
+                grid.starts(at, &mut starts)?;
+                starts.first().copied().or_else(|| grid.instant(grid.slide.add(bound)?))
+            }
+        };
+        found.ok_or_else(out_of_range)
+    }
 }
 
 impl ScalarUDFImpl for TimeWindow {
@@ -141,7 +244,7 @@ impl ScalarUDFImpl for TimeWindow {
 
     fn return_type(&self, types: &[DataType]) -> Result<DataType> {
         let of = bound(&types[0])?;
-        Ok(if self.hops { DataType::List(Arc::new(Field::new_list_field(of, true))) } else { of })
+        Ok(if self.result == WindowResult::Starts { DataType::List(Arc::new(Field::new_list_field(of, true))) } else { of })
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
@@ -149,26 +252,23 @@ impl ScalarUDFImpl for TimeWindow {
         let of = bound(times.data_type())?;
         let times = if *times.data_type() == of { times } else { assign(&times, &of).map_err(external)? };
         let times = times.as_primitive::<TimestampMicrosecondType>();
-        let spans = self.spans(&args)?;
-        let known = |row: usize| times.is_valid(row) && spans.iter().all(|s| s.is_valid(row));
-        let zone = |array: TimestampMicrosecondArray| array.with_data_type(of.clone());
-        if !self.hops {
-            let start = |row: usize| {
-                let start = |span: Span| span.start(times.value(row)).ok_or_else(out_of_range);
-                known(row).then(|| Span::of(spans[0].value(row)).and_then(start)).transpose()
-            };
-            let all = (0..times.len()).map(start).collect::<Result<TimestampMicrosecondArray>>()?;
-            return Ok(ColumnarValue::Array(Arc::new(zone(all))));
+        let grids = Self::grids(&args)?;
+        let grid = |row: usize| if times.is_valid(row) { grids(row) } else { Ok(None) };
+        if self.result != WindowResult::Starts {
+            let single = |row: usize| grid(row)?.map(|grid| self.single(grid, times.value(row))).transpose();
+            let all = (0..times.len()).map(single).collect::<Result<TimestampMicrosecondArray>>()?;
+            return Ok(ColumnarValue::Array(Arc::new(all.with_data_type(of))));
         }
         let field = Field::new_list_field(of.clone(), true);
         let mut lists = ListBuilder::new(TimestampMicrosecondBuilder::new().with_data_type(of.clone())).with_field(field);
         let mut found = Vec::new();
         for row in 0..times.len() {
-            if known(row) {
-                starts(times.value(row), Span::of(spans[0].value(row))?, Span::of(spans[1].value(row))?, &mut found)?;
+            let grid = grid(row)?;
+            if let Some(grid) = grid {
+                grid.starts(times.value(row), &mut found)?;
                 lists.values().append_slice(&found);
             }
-            lists.append(known(row));
+            lists.append(grid.is_some());
         }
         let lists: ArrayRef = Arc::new(lists.finish());
         Ok(ColumnarValue::Array(lists))
@@ -198,9 +298,12 @@ mod tests {
             ),
             (micros("1969-12-31T00:00:00"), Span::Months(12), Span::Months(12), vec![micros("1969-01-01T00:00:00")]),
         ] {
-            starts(at, slide, size, &mut found).expect("in range");
+            WindowGrid { slide, size, offset: 0, zone: None }.starts(at, &mut found).expect("in range");
             assert_eq!(found, expected, "{at}");
         }
-        assert!(starts(0, Span::Micros(1), Span::Months(1), &mut found).is_err(), "too many windows");
+        assert!(
+            WindowGrid { slide: Span::Micros(1), size: month, offset: 0, zone: None }.starts(0, &mut found).is_err(),
+            "too many windows"
+        );
     }
 }

@@ -27,10 +27,11 @@ pub struct CompiledWindow {
     schema: SchemaRef,
     reach: Option<(usize, usize)>,
     running: Option<Running>,
+    session: Option<(usize, i64)>,
 }
 
 /// How many rows before and after its own a call looks at; `None`: as many as there are, or nobody knows.
-fn reach(expr: &Expr) -> Option<(usize, usize)> {
+pub fn reach(expr: &Expr) -> Option<(usize, usize)> {
     let Expr::WindowFunction(function) = expr else { return None };
     let params = &function.params;
     let count = |value: &ScalarValue| match value.cast_to(&DataType::Int64) {
@@ -75,7 +76,11 @@ impl CompiledWindow {
             create_window_expr(&logical, &schema, &ExecutionProps::new(), &PhysicalPlanningContext::default()).map_err(from_datafusion)?;
         let data_type = expr.field().map_err(from_datafusion)?.data_type().clone();
         let running = running(&logical, schema.as_arrow(), &data_type);
-        Ok(CompiledWindow { expr, data_type, columns, schema: schema.inner().clone(), reach, running })
+        let session = crate::time_frames::session_of(&logical).and_then(|(time, gap)| {
+            let narrow = schema.index_of_column(time.try_as_col()?).ok()?;
+            Some((columns[narrow], gap))
+        });
+        Ok(CompiledWindow { expr, data_type, columns, schema: schema.inner().clone(), reach, running, session })
     }
 
     /// The input columns that it reads, in the order in which `evaluate` wants them.
@@ -86,6 +91,11 @@ impl CompiledWindow {
     /// What the call is, if its value follows from the rows up to its own.
     pub fn running(&self) -> Option<Running> {
         self.running
+    }
+
+    /// The time column and the gap, if the call finds sessions.
+    pub fn session(&self) -> Option<(usize, i64)> {
+        self.session
     }
 
     /// Type of the values.

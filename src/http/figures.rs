@@ -4,6 +4,7 @@ use crate::app::App;
 use actix_web::{HttpResponse, web};
 use eddyline_protocol::catalog::DEFAULT_SCHEMA;
 use eddyline_protocol::{Catalog, JobStatus};
+use eddyline_session::{SystemState, WatermarkRow, watermark_rows};
 use eddyline_types::JobId;
 use std::collections::HashMap;
 use std::fmt::Write;
@@ -27,6 +28,7 @@ pub(crate) async fn metrics(app: web::Data<App>) -> HttpResponse {
         help: "The version that runs",
         samples: vec![(format!("version=\"{}\"", env!("CARGO_PKG_VERSION")), 1.0)],
     });
+    families.extend(watermarks(&catalog, &watermark_rows(&catalog, &app.frontend.shards())));
     families.extend(process().unwrap_or_default());
     families.iter().for_each(|family| family.write(&mut text));
     HttpResponse::Ok().content_type("text/plain; version=0.0.4; charset=utf-8").body(text)
@@ -108,6 +110,39 @@ fn jobs_of(catalog: &Catalog) -> Vec<Family> {
     vec![
         family("eddyline_job_info", "The relation that a job is of", names),
         family("eddyline_job_running", "Whether the job runs: 0 while it is created, and when it was given up", running),
+    ]
+}
+
+/// Computed for each scrape, because the lag of an idle job grows without a barrier.
+fn watermarks(catalog: &Catalog, rows: &[WatermarkRow]) -> Vec<Family> {
+    let labels = |row: &WatermarkRow| {
+        format!(
+            "job=\"{}\",name=\"{}\",input=\"{}\",column=\"{}\"",
+            row.job,
+            name(catalog, row.job),
+            quoted(&row.relation),
+            quoted(&row.column)
+        )
+    };
+    let gauge = |name, help, value: fn(&WatermarkRow) -> Option<f64>| Family {
+        name,
+        kind: "gauge",
+        help,
+        samples: rows.iter().filter_map(|row| Some((labels(row), value(row)?))).collect(),
+    };
+    let holder = |row: &WatermarkRow| {
+        let (relation, split) = row.held_by.as_ref()?;
+        Some((format!("{},held_by=\"{}\",split=\"{}\"", labels(row), quoted(relation), quoted(split)), 1.0))
+    };
+    vec![
+        gauge("eddyline_watermark_timestamp_seconds", "The watermark, in seconds since 1970", |row| Some(row.micros? as f64 / 1e6)),
+        gauge("eddyline_watermark_lag_seconds", "How far the watermark is behind the wall clock", WatermarkRow::lag_seconds),
+        Family {
+            name: "eddyline_watermark_held_by",
+            kind: "gauge",
+            help: "The input and split that hold the watermark back; absent while all are idle",
+            samples: rows.iter().filter_map(holder).collect(),
+        },
     ]
 }
 

@@ -397,6 +397,7 @@ pub(crate) mod tests {
             index: None,
             subscription: None,
             needs_migration: false,
+            time: Default::default(),
         }
     }
 

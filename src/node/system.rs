@@ -116,6 +116,7 @@ impl SystemState for NodeSystem {
             busy_us: p.busy_micros,
             state_rows: p.state_rows,
             state_bytes: p.state_bytes,
+            watermarks: p.watermarks.clone(),
         };
         let row = |s: ShardDetail| ShardRow {
             parts: s.parts.iter().map(part).collect(),

@@ -14,6 +14,7 @@ use super::{OpContext, Operator, StateRequest, StateRows, Step};
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, BooleanArray, Int32Array, Int64Array};
 use arrow::datatypes::SchemaRef;
 use eddyline_protocol::TableWrite;
+use eddyline_protocol::watermark::WatermarkHolder;
 use eddyline_protocol::{Barrier, BarrierKind, TableDesc};
 use eddyline_types::{Chunk, Error, Result, TableId, VNode};
 use std::collections::VecDeque;
@@ -228,6 +229,11 @@ impl Operator for Backfill {
                 self.may_read = true;
                 if std::mem::take(&mut self.save_due) {
                     self.save(cx)?;
+                }
+                if self.phase != Phase::Finished {
+                    // Rows are read in key order, so any time may still come.
+                    let holder = WatermarkHolder { relation: self.upstream.desc.job.into(), split: "backfill".into() };
+                    cx.watermarks.iter_mut().for_each(|watermark| watermark.withhold(&holder));
                 }
                 Ok(Step::Done)
             }

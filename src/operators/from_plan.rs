@@ -10,8 +10,14 @@ use super::materialize::{Keyed, Multiset, Overwrite, PartialRows};
 use super::ordered::Ordered;
 use super::recursion::{Recursion, Term, TermStep, rounds_behind};
 use super::sink::{Handover, LogWriter};
+use super::time::derive::DeriveWatermarks;
+use super::time::expiry::Expiring;
+use super::time::filter::DynamicFilter;
+use super::time::late::LateRows;
+use super::time::splits::SplitWatermarks;
+use super::time::temporal::TemporalJoin;
 use arrow::datatypes::SchemaRef;
-use eddyline_protocol::plan::{MaterializeMode, RecursionNode, StepKind};
+use eddyline_protocol::plan::{DynamicFilterNode, MaterializeMode, RecursionNode, StepKind};
 use eddyline_protocol::{Fragment, FragmentGraph, Head, Node, NodeKind, TableDesc};
 use eddyline_types::{Error, Result, ShardId, TableId, vnode};
 use std::sync::Arc;
@@ -24,9 +30,9 @@ pub struct ShardSpec<'a> {
     pub shard: ShardId,
     /// How many shards the fragment has; this one owns `vnode::range_of_shard(shard.index, shards)`.
     pub shards: u32,
-    /// For a backfill head: the table of the other job that it reads.
+    /// For a backfill or a temporal join: the table of the other job that it reads.
     pub upstream: Option<&'a TableDesc>,
-    /// For a backfill head: rows that it reads at a time.
+    /// Rows that a backfill, or any other scan of a table, reads at a time.
     pub backfill_rows: usize,
     /// For a sink: what it shares with the delivery of its log.
     pub handover: Arc<Handover>,
@@ -36,11 +42,23 @@ impl ShardSpec<'_> {
     fn table(&self, id: TableId) -> Result<TableDesc> {
         self.graph.table(id).cloned().ok_or_else(|| Error::internal(format!("the plan has no state table {id}")))
     }
+
+    /// The operator, with the cleanup of those of its tables that expire.
+    fn expiring(&self, operator: Box<dyn Operator>, tables: &[TableId]) -> Result<Box<dyn Operator>> {
+        let expiries = self.graph.expiries.iter().filter(|expiry| tables.contains(&expiry.table));
+        let expiries: Vec<_> = expiries.map(|expiry| Ok((expiry.clone(), self.table(expiry.table)?))).collect::<Result<_>>()?;
+        Ok(if expiries.is_empty() { operator } else { Box::new(Expiring::new(operator, expiries, self.backfill_rows)?) })
+    }
+
+    fn dynamic_filter(&self, node: &DynamicFilterNode, schema: &SchemaRef) -> Result<Box<dyn Operator>> {
+        let vnodes = vnode::range_of_shard(self.shard.index, self.shards);
+        Ok(Box::new(DynamicFilter::new(node, schema, vnodes, self.backfill_rows, &|id| self.table(id))?))
+    }
 }
 
 /// The operator of a chain node; `input` is the schema of the chunks that enter it (on port 0).
 pub fn chain_operator(spec: &ShardSpec<'_>, node: &Node, input: &SchemaRef) -> Result<Box<dyn Operator>> {
-    Ok(match &node.kind {
+    let operator: Box<dyn Operator> = match &node.kind {
         NodeKind::RowId => Box::new(RowId::new(node.schema.clone(), spec.shard.index, spec.shards)),
         NodeKind::Filter { predicate } => Box::new(Filter::new(predicate, input)?),
         NodeKind::Project { exprs } => Box::new(Project::new(exprs, input, node.schema.clone())?),
@@ -63,14 +81,29 @@ pub fn chain_operator(spec: &ShardSpec<'_>, node: &Node, input: &SchemaRef) -> R
             None => Box::new(Blackhole::new(sink.relation)),
             Some(log) => Box::new(LogWriter::new(log, input.clone(), &|id| spec.table(id), spec.handover.clone())?),
         },
-    })
+        NodeKind::Watermark(node) => Box::new(SplitWatermarks::new(node, input, &|id| spec.table(id))?),
+        NodeKind::LateRows(node) => Box::new(LateRows::new(node, input, spec.table(node.state)?, spec.shard.index == 0)?),
+        NodeKind::DeriveWatermarks(all) => Box::new(DeriveWatermarks::new(all)?),
+        NodeKind::DynamicFilter(filter) => spec.dynamic_filter(filter, input)?,
+        NodeKind::AsOfJoin(join) => Box::new(Ordered::as_of(join, input, &node.schema, spec.table(join.rows.state)?)?),
+    };
+    spec.expiring(operator, &node.kind.tables())
 }
 
 /// The operator of a fragment's head (join, backfill); `None` for heads that only let chunks in (source, DML, receive), which the task is itself.
 pub fn head_operator(spec: &ShardSpec<'_>, fragment: &Fragment) -> Result<Option<Box<dyn Operator>>> {
     Ok(match &fragment.head {
         Head::Source { .. } | Head::Dml { .. } | Head::Receive { .. } => None,
-        Head::Join(join) => Some(Box::new(HashJoin::new(join, fragment.head_schema.clone(), &|id| spec.table(id))?)),
+        Head::Join(join) => {
+            let operator = Box::new(HashJoin::new(join, fragment.head_schema.clone(), &|id| spec.table(id))?);
+            Some(spec.expiring(operator, &fragment.head.tables())?)
+        }
+        Head::DynamicFilter(filter) => Some(spec.dynamic_filter(filter, &fragment.head_schema)?),
+        Head::TemporalJoin(join) => {
+            let upstream =
+                spec.upstream.cloned().ok_or_else(|| Error::internal(format!("the joined table {} is not known", join.table)))?;
+            Some(Box::new(TemporalJoin::new(join, upstream, &fragment.head_schema, &|id| spec.table(id))?))
+        }
         Head::Recursion(node) => Some(Box::new(recursion(spec, fragment, node)?)),
         Head::Backfill { edge, table, columns, progress, .. } => {
             let edge_columns = spec.graph.edges.iter().find(|e| e.id == *edge).map(|e| e.columns.len());

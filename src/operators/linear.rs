@@ -10,7 +10,7 @@ use eddyline_types::{Chunk, Epoch, Error, Result};
 use std::sync::Arc;
 
 /// The next output of an operator that has at most one: shared by all that map chunk to chunk.
-fn give(pending: &mut Option<Chunk>) -> Step {
+pub(super) fn give(pending: &mut Option<Chunk>) -> Step {
     match pending.take() {
         Some(chunk) if !chunk.is_empty() => Step::Emit(chunk),
         Some(_) | None => Step::Done,

@@ -1,8 +1,11 @@
 //! The operator trait: what every operator promises, and what the task that drives it promises in return.
 
+use crate::time::expiry::ExpiryRule;
 use arrow::array::{BinaryArray, RecordBatch};
 use eddyline_protocol::TableWrite;
+use eddyline_protocol::watermark::{ReadProgress, Watermark, WatermarkStatus};
 use eddyline_protocol::{Barrier, ErrorRecord};
+use eddyline_types::key::KeyRange;
 use eddyline_types::{Chunk, Result, TableId};
 
 /// What `step` gives.
@@ -23,6 +26,19 @@ pub enum Step {
 pub enum StateRequest {
     /// All rows of a table in the shard's vnodes, at the epoch that the shard started from. Answered by one or more `supply` calls, the last with `last`.
     Load(TableId),
+    /// The same for a singleton table that every shard reads.
+    LoadShared(TableId),
+    /// The first or last rows of a range of table keys, at the last barrier's epoch. Answered like `Read`.
+    Range {
+        /// Which table.
+        table: TableId,
+        /// Within the shard's vnodes.
+        range: KeyRange,
+        /// At most so many rows.
+        limit: usize,
+        /// In descending order.
+        reverse: bool,
+    },
     /// Rows of a table in the shard's vnodes after `position` (a table key, `None`: from the start), at most `limit`, in key order with their keys, at the last
     /// barrier's epoch. For backfill: the table is another job's. Answered by one `supply`; `last` = the end of the table was reached.
     Read {
@@ -70,13 +86,28 @@ pub struct OpContext {
     pub writes: Vec<TableWrite>,
     /// Rows that failed to evaluate, in this epoch.
     pub errors: Vec<ErrorRecord>,
+    /// During a barrier, the watermarks that come with it. What the operator leaves here goes on.
+    pub watermarks: Vec<Watermark>,
+    /// Time has changed state or output without any input, so a checkpoint must follow.
+    pub is_changed: bool,
+}
+
+/// What happens at the inlet of a shard.
+#[derive(Clone, Copy, Debug)]
+pub enum InletEvent<'a> {
+    /// The reader's state at a time, in microseconds since 1970. The batch's rows are pushed next, if it has any.
+    Batch(u64, &'a ReadProgress),
+    /// The reader is paused or disconnected: its silence means nothing.
+    Interrupted,
+    /// A bounded source has given its last row.
+    Ended,
 }
 
 /// One operator of one shard.
 ///
 /// # Contract
 /// The task: first calls `step` until `Done` (the operator asks for its state with `Need`); then, for every message, calls one of
-/// `push`, `watermark` or `barrier` and then `step` until `Done` before anything else. A chunk given by `Emit` is fully processed downstream before the next `step`.
+/// `push` or `barrier` and then `step` until `Done` before anything else. A chunk given by `Emit` is fully processed downstream before the next `step`.
 /// Input is a bag with weights: within an epoch any order, splitting or merging of chunks leads to the same state and the same sum of deltas at the barrier.
 /// Rows may arrive retracted before they are inserted: state must hold negative multiplicities.
 /// The first barrier is `Initial` when the domain starts, or any kind when the job joins a running domain; before it come only
@@ -104,6 +135,24 @@ pub trait Operator: Send {
     /// Later it asks for what it misses.
     fn evict(&mut self, _bytes: usize) -> Result<()> {
         Ok(())
+    }
+
+    /// Forgets the rows of a state table that the rule selects, without a retraction or a write. Called when a checkpoint was written.
+    fn expire(&mut self, _rule: &ExpiryRule<'_>) -> Result<()> {
+        Ok(())
+    }
+
+    /// Takes note of the shard's inlet.
+    fn observe(&mut self, _event: InletEvent<'_>) {}
+
+    /// When it needs a barrier even if no row comes, in microseconds since 1970.
+    fn wake_at(&self) -> Option<u64> {
+        None
+    }
+
+    /// The watermarks that the catalog shows for it.
+    fn watermarks(&self) -> Vec<WatermarkStatus> {
+        Vec::new()
     }
 
     /// Whether there is work to do without input (a backfill's snapshot). While it is true and no message waits, the task calls `step` until

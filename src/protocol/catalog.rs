@@ -196,6 +196,9 @@ pub struct ConnectorSpec {
     /// Positions of the primary key among them; empty for sources and for tables without one.
     #[serde(deserialize_with = "crate::codec::since::<2, _, _>")]
     pub key: Vec<usize>,
+    /// The relation has a watermark: its readers report each split's progress, also while nothing arrives.
+    #[serde(deserialize_with = "crate::codec::since::<12, _, _>", serialize_with = "crate::codec::added_in::<12, _, _>")]
+    pub has_watermark: bool,
 }
 
 /// A value that is never shown: `CREATE SECRET`.
@@ -428,12 +431,20 @@ pub struct Relation {
     /// Release 7d7718c created it, and it still has that release's column types and plan.
     #[serde(deserialize_with = "crate::codec_1::needs_migration", serialize_with = "crate::codec::added_in::<11, _, _>")]
     pub needs_migration: bool,
+    /// Its watermarks and retention period.
+    #[serde(deserialize_with = "crate::codec::since::<12, _, _>", serialize_with = "crate::codec::added_in::<12, _, _>")]
+    pub time: crate::plan::EventTime,
 }
 
 impl Relation {
     /// Whether it goes with its session.
     pub fn is_temporary(&self) -> bool {
         self.schema_name.starts_with(TEMPORARY)
+    }
+
+    /// The columns that have a watermark.
+    pub fn watermarked_columns(&self) -> Vec<usize> {
+        self.time.watermark.iter().map(|def| def.column).chain(self.time.derived.iter().copied()).collect()
     }
 
     /// Schema of all columns.

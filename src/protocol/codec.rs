@@ -43,6 +43,12 @@ where
     value.serialize(serializer)
 }
 
+/// For `#[serde(serialize_with = "...")]` in a variant that was not there before version `FIRST`.
+pub fn needs<const FIRST: u8, T: Serialize, S: Serializer>(value: &T, serializer: S) -> std::result::Result<S::Ok, S::Error> {
+    WRITING.set(WRITING.get().max(FIRST));
+    value.serialize(serializer)
+}
+
 /// The error for a file that cannot be decoded: it is damaged, unless the reason says that it is [`NEWER`].
 pub fn unreadable(what: impl std::fmt::Display, reason: impl std::fmt::Display) -> Error {
     let reason = reason.to_string();

@@ -25,6 +25,7 @@ pub mod sequence;
 pub mod subscription;
 pub mod table;
 pub mod version;
+pub mod watermark;
 
 pub use barrier::{Barrier, BarrierKind, Mutation};
 pub use catalog::{Catalog, ColumnDef, ConnectorSpec, Job, JobStatus, Relation, RelationKind, TextLength};

@@ -9,7 +9,7 @@ use std::sync::Arc;
 /// One recorded error. `id`, `epoch`, `job` and `operator` are filled in by the shard that writes it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ErrorRecord {
-    /// `decode`, `evaluate`, `source`, `late`, `constraint`.
+    /// `decode`, `evaluate`, `source`, `constraint`, [`LATE`], [`FUTURE`].
     pub kind: String,
     /// The expression or column that failed.
     pub expression: Option<String>,
@@ -25,7 +25,12 @@ pub struct ErrorRecord {
     pub message: String,
 }
 
-/// Records that one shard keeps per epoch; more are counted in the metrics and summarised in one record.
+/// The kind of a row below its input's watermark. Such records are data: each one is kept.
+pub const LATE: &str = "late";
+/// The same for a row that is too far ahead of the clock.
+pub const FUTURE: &str = "future";
+
+/// Other records that one shard keeps per epoch; more are counted in the metrics and summarised in one record.
 pub const MAX_RECORDS_PER_EPOCH: usize = 1000;
 
 /// Schema of every job's errors table; keyed by `(epoch, operator, id)`, a singleton on vnode 0.

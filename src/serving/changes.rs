@@ -283,6 +283,7 @@ mod tests {
             index: None,
             subscription: None,
             needs_migration: false,
+            time: Default::default(),
         };
         let key = vec![KeyColumn::ascending(key)];
         (Arc::new(relation), TableDesc { id: TableId(1), job: JobId(1), name: "t".into(), schema, key, distribution: 1 })

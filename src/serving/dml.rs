@@ -429,6 +429,7 @@ mod tests {
             index: None,
             subscription: None,
             needs_migration: false,
+            time: Default::default(),
         }
     }
 

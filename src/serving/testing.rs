@@ -91,6 +91,7 @@ fn relation(id: u32, name: &str, kind: RelationKind, keyed: bool) -> (Relation, 
         index: None,
         subscription: None,
         needs_migration: false,
+        time: Default::default(),
     };
     (relation, desc)
 }
@@ -119,6 +120,7 @@ impl World {
             tables: vec![desc],
             output: None,
             errors_table: TableId(1000 + relation.id.0),
+            expiries: Vec::new(),
         };
         let errors = TableDesc {
             id: graph.errors_table,

@@ -67,6 +67,7 @@ pub fn table_job(parallelism: u32) -> Arc<Job> {
         tables: vec![table(TABLE_ROWS, TABLE, kv(), &[0], 1), errors(11, TABLE)],
         output: Some(FragmentId(2)),
         errors_table: TableId(11),
+        expiries: Vec::new(),
     };
     job(TABLE, parallelism, graph)
 }
@@ -110,6 +111,7 @@ pub fn source_job(parallelism: u32) -> Arc<Job> {
         ],
         output: Some(FragmentId(4)),
         errors_table: TableId(23),
+        expiries: Vec::new(),
     };
     job(SOURCE_VIEW, parallelism, graph)
 }
@@ -132,7 +134,11 @@ pub fn agg_job(parallelism: u32, backfill: bool) -> Arc<Job> {
         edges.push(edge(4, 2, 6, 2, Dispatch::Hash(vec![1])));
     }
     fragments.push(fragment(6, Head::Receive { edges: vec![EdgeId(4)] }, kv(), vec![agg, writer], Parallelism::Default));
-    job(AGG_VIEW, parallelism, FragmentGraph { fragments, edges, tables, output: Some(FragmentId(6)), errors_table: TableId(32) })
+    job(
+        AGG_VIEW,
+        parallelism,
+        FragmentGraph { fragments, edges, tables, output: Some(FragmentId(6)), errors_table: TableId(32), expiries: Vec::new() },
+    )
 }
 
 /// `SELECT t.k, t.v, s.count FROM t JOIN source_view s ON t.k = s.k`
@@ -167,6 +173,7 @@ pub fn join_job(parallelism: u32) -> Arc<Job> {
         tables: vec![table(JOIN_ROWS, JOIN_VIEW, output, &[0], 1), state(41, &kv()), state(42, &right), errors(43, JOIN_VIEW)],
         output: Some(FragmentId(7)),
         errors_table: TableId(43),
+        expiries: Vec::new(),
     };
     job(JOIN_VIEW, parallelism, graph)
 }

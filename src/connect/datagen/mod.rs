@@ -135,7 +135,8 @@ impl SourceReader for DatagenReader {
         self.splits[at].1 = offset;
         self.pace.give(count);
         let text = serde_json::to_string(&offset).expect("two numbers have a JSON form");
-        Ok(Some(SourceBatch::new(rows, vec![], Offsets::from([(split.to_string(), text)]))))
+        let backlog = self.splits.iter().filter(|split| left(self, **split) > 0).map(|(split, _)| split);
+        Ok(Some(SourceBatch::new(rows, vec![], Offsets::from([(split.to_string(), text)])).with_backlog(backlog)))
     }
 }
 

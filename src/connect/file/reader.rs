@@ -46,6 +46,8 @@ pub(crate) struct FileReader {
     unsettled: bool,
     /// The file of the last batch has more to give.
     is_unfinished: bool,
+    /// Batches tell what waits, and one follows every listing that finds nothing new.
+    has_watermark: bool,
 }
 
 impl FileReader {
@@ -74,6 +76,7 @@ impl FileReader {
             next_listing: None,
             unsettled: false,
             is_unfinished: false,
+            has_watermark: source.has_watermark,
         })
     }
 
@@ -204,7 +207,7 @@ impl SourceReader for FileReader {
         loop {
             if let Some(batch) = clock::timeout(OUTAGE_CHECK, self.read(max_rows)).await {
                 self.is_out = false;
-                return batch;
+                return Ok(batch?.map(|batch| self.with_backlog(batch)));
             }
             let outage = self.store.outage.lock().clone();
             if std::mem::replace(&mut self.is_out, outage.is_some()) != self.is_out {
@@ -232,6 +235,25 @@ impl FileReader {
                 return Ok(None);
             }
             self.look_again().await?;
+            if self.has_watermark && self.queue.is_empty() {
+                return Ok(Some(SourceBatch::new(RecordBatch::new_empty(schema_of(&self.columns)), Vec::new(), Offsets::new())));
+            }
         }
+    }
+
+    /// A file that waits may hold any time. One new file is enough to say so; files that have grown have watermarks of their own.
+    fn with_backlog(&self, batch: SourceBatch) -> SourceBatch {
+        if !self.has_watermark {
+            return batch;
+        }
+        let mut splits: Vec<String> = batch.offsets.keys().filter(|_| self.is_unfinished).cloned().collect();
+        for split in self.queue.iter().map(|info| self.spec.place.shown(&info.name)) {
+            let is_new = !self.states.contains_key(&split);
+            splits.push(split);
+            if is_new {
+                break;
+            }
+        }
+        batch.with_backlog(splits.into_iter())
     }
 }

@@ -16,6 +16,7 @@ use eddyline_env::clock::{self, Instant};
 use eddyline_env::spawn;
 use eddyline_protocol::ConnectorSpec;
 use eddyline_protocol::report::MAX_RECORDS_PER_EPOCH;
+use eddyline_protocol::watermark::ReadProgress;
 use eddyline_types::{Error, Result, SqlState};
 use futures::{FutureExt, StreamExt};
 use rdkafka::Message;
@@ -34,6 +35,9 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// Bytes of messages after which a batch ends though rows are wanted.
 const BATCH_BYTES: usize = 8 << 20;
 
+/// More messages than the client fetches ahead: after these, the ends that it knows are newer than any pause.
+const TURNOVER_ROWS: usize = 1_000_000;
+
 /// See the module's documentation.
 pub(crate) struct KafkaReader {
     spec: Arc<KafkaSpec>,
@@ -49,6 +53,7 @@ pub(crate) struct KafkaReader {
     /// Gives the number of partitions too.
     looking: Pending<Result<(usize, Vec<Place>)>>,
     is_looking: bool,
+    has_looked: bool,
     look_at: Instant,
     /// The source has been read before: a partition without an offset is new, and wanted from its beginning.
     has_begun: bool,
@@ -59,6 +64,10 @@ pub(crate) struct KafkaReader {
     outage: Option<String>,
     /// The ends and the outage of the last batch.
     told: (Offsets, Option<String>),
+    /// For a source with a watermark: the partitions of the rows that are not yet given.
+    runs: Option<Vec<(i32, usize)>>,
+    /// Rows since the client's queue was last found empty. `None`: it was, just now.
+    undrained: Option<usize>,
 }
 
 impl KafkaReader {
@@ -82,12 +91,15 @@ impl KafkaReader {
             changed: Offsets::new(),
             looking: Pending::idle(),
             is_looking: false,
+            has_looked: false,
             look_at: clock::now(),
             has_begun,
             bound: BTreeMap::new(),
             held: None,
             outage: None,
             told: Default::default(),
+            runs: source.has_watermark.then(Vec::new),
+            undrained: Some(0),
         })
     }
 
@@ -130,7 +142,7 @@ impl KafkaReader {
             // A topic that is gone may come back as another one.
             return self.start_over();
         };
-        self.rows.is_ordered = partitions == 1;
+        (self.rows.is_ordered, self.has_looked) = (partitions == 1, true);
         let failed = |e| Error::internal(format!("the Kafka client refuses a partition: {e}"));
         let mut list = TopicPartitionList::new();
         for Place { partition, offset, gap, marks } in found {
@@ -168,6 +180,35 @@ impl KafkaReader {
         Ok(())
     }
 
+    /// Decodes a message, and notes whose rows it gave.
+    fn take(&mut self, message: &impl Message) -> Taken {
+        let before = self.rows.decoder.columns.rows();
+        let taken = self.rows.take(message);
+        let rows = self.rows.decoder.columns.rows() - before;
+        if let Some(runs) = &mut self.runs {
+            match runs.last_mut().filter(|(partition, _)| *partition == message.partition()) {
+                Some((_, count)) => *count += rows,
+                None => runs.push((message.partition(), rows)),
+            }
+        }
+        taken
+    }
+
+    /// A partition is caught up if it is at its end, and that end is recent: a client whose queue is full does not fetch.
+    fn progress(&mut self) -> ReadProgress {
+        let Some(runs) = &mut self.runs else { return ReadProgress::default() };
+        let runs = runs.drain(..).map(|(partition, rows)| (partition.to_string(), rows)).collect();
+        let is_recent = self.undrained.is_none_or(|rows| rows >= TURNOVER_ROWS);
+        self.undrained = self.undrained.map(|rows| if is_recent { 0 } else { rows });
+        let is_caught_up = |partition: &i32| {
+            let end = self.told.0.get(&partition.to_string()).and_then(|end| end.parse::<i64>().ok());
+            is_recent && self.positions.get(partition).zip(end).is_some_and(|(saved, end)| saved.offset >= end)
+        };
+        let own = self.positions.keys().filter(|partition| is_split_of(&partition.to_string(), self.index, self.count));
+        let backlog = own.filter(|partition| !is_caught_up(partition)).map(ToString::to_string).collect();
+        ReadProgress { runs, backlog, read_at: Some(clock::unix_micros()) }
+    }
+
     /// Moves a partition behind a message that was taken.
     fn pass(&mut self, message: &impl Message) {
         if let Some(saved) = self.positions.get_mut(&message.partition()) {
@@ -193,7 +234,7 @@ impl KafkaReader {
             match message {
                 Ok(message) if self.bound.get(&message.partition()).is_some_and(|end| message.offset() >= *end) => {}
                 Ok(message) => {
-                    let taken = self.rows.take(&message);
+                    let taken = self.take(&message);
                     if let Taken::NeedsSchema(id) = taken {
                         self.held = Some((message.detach(), id));
                         break;
@@ -211,6 +252,7 @@ impl KafkaReader {
             is_full |=
                 self.rows.decoder.columns.rows() >= max_rows || bytes >= BATCH_BYTES || self.rows.errors.len() >= MAX_RECORDS_PER_EPOCH;
             next = if is_full { None } else { messages.next().now_or_never().flatten() };
+            self.undrained = (is_full || next.is_some()).then(|| self.undrained.unwrap_or(0) + 1);
         }
         newest.iter().for_each(|message| self.pass(message));
         self.note_progress();
@@ -238,7 +280,7 @@ impl KafkaReader {
         }
         self.outage = None;
         let Some((message, _)) = self.held.take() else { return };
-        match self.rows.take(&message) {
+        match self.take(&message) {
             Taken::NeedsSchema(id) => self.held = Some((message, id)),
             Taken::Done | Taken::Last => self.pass(&message),
         }
@@ -280,7 +322,8 @@ impl KafkaReader {
         let (errors, offsets) = (std::mem::take(&mut self.rows.errors), std::mem::take(&mut self.changed));
         let (rows, weights) = self.rows.decoder.columns.finish_changes()?;
         self.told = (self.ends(), self.outage.clone());
-        Ok(Some(SourceBatch { weights, ends: self.told.0.clone(), outage: self.outage.clone(), ..SourceBatch::new(rows, errors, offsets) }))
+        let (progress, ends) = (self.progress(), self.told.0.clone());
+        Ok(Some(SourceBatch { weights, ends, progress, outage: self.outage.clone(), ..SourceBatch::new(rows, errors, offsets) }))
     }
 }
 
@@ -335,8 +378,13 @@ impl SourceReader for KafkaReader {
                 Some(first) = messages.next() => self.take_all(first, &mut messages, max_rows)?,
                 () = clock::sleep(RETRY_AFTER) => {
                     self.pass_markers(&consumer);
+                    self.undrained = None;
+                    // Before the first look, no partition is known to wait.
+                    if self.runs.is_some() && !self.has_looked && self.outage.is_none() {
+                        continue;
+                    }
                     // A view that has joined a shared reader meanwhile hears of the outage too.
-                    if self.ends() != self.told.0 || self.outage.is_some() {
+                    if self.ends() != self.told.0 || self.outage.is_some() || self.runs.is_some() {
                         return self.emit();
                     }
                 }

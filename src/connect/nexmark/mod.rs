@@ -380,7 +380,8 @@ impl SourceReader for NexmarkReader {
         let rows = self.nexmark.make(&mut split.generator, count)?;
         split.next += count as u64;
         self.pace.give(count);
-        Ok(Some(SourceBatch::new(rows, vec![], Offsets::from([(split.number.to_string(), split.next.to_string())]))))
+        let batch = SourceBatch::new(rows, vec![], Offsets::from([(split.number.to_string(), split.next.to_string())]));
+        Ok(Some(batch.with_backlog(self.splits.iter().filter(|split| self.left(split) > 0).map(|split| split.number))))
     }
 }
 

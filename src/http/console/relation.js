@@ -1,6 +1,6 @@
 // One relation: its rows as they change, what it is made of, how fast it flows.
 
-import { get, sql } from './api.js';
+import { get, objects, sql } from './api.js';
 import { count, failure, make, size, table, trace } from './dom.js';
 import { edit } from './editor.js';
 import { around, draw, fragmentBoxes, relationBoxes } from './graph.js';
@@ -23,7 +23,8 @@ export async function relationPage(page, alive, full) {
   let order = '';
   page.append(make('h1', {}, name, make('span', { class: 'soft' }, ` ${relation.kind} in ${schema}`)), figures, speed);
   if (['table', 'view', 'materialized view'].includes(relation.kind)) page.append(make('h2', {}, `Rows, the first ${ROWS}`), rows);
-  page.append(make('h2', {}, 'Reads and is read by'), flow, inside, more);
+  const time = make('div', { id: 'watermarks' });
+  page.append(time, make('h2', {}, 'Reads and is read by'), flow, inside, more);
 
   if (path) {
     const about = await get(path);
@@ -63,10 +64,23 @@ export async function relationPage(page, alive, full) {
       const heads = ['operators', number('shards'), number('rows/s'), number('busy'), number('held up'), number('state')];
       inside.replaceChildren(make('h2', {}, 'Fragments'), draw(fragments), table(heads, cells, { label: 'Fragments' }));
     }
+    time.replaceChildren(...await watermarks(relation));
     flow.replaceChildren(draw(around(relationBoxes(relations, running), relation.id)));
     // Others tell when they change.
     if (rows.isConnected && (relation.kind === 'view' || !before)) await look();
   }, error => rows.replaceChildren(failure(error)));
+}
+
+/** The watermarks of a job, or those of a source in the jobs that read it. */
+async function watermarks({ id, name, kind }) {
+  const [column, value] = kind === 'source' ? ['relation', name] : ['job', id];
+  const found = await objects(`SELECT * FROM eddy_catalog.watermarks WHERE ${column} = $1`, [value]);
+  if (!found.length) return [];
+  const cells = found.map(w => [
+    w.name, `${w.relation}.${w.column_name}`, w.watermark ?? w.value ?? '', w.lag_seconds == null ? '' : `${Number(w.lag_seconds).toFixed(1)} s`,
+    w.status, w.held_by ? `${w.held_by} (${w.held_by_split})` : '', count(w.late_rows),
+  ]);
+  return [make('h2', {}, 'Watermarks'), table(['in', 'column', 'watermark', 'lag', 'status', 'held by', 'late rows'], cells, { label: 'Watermarks' })];
 }
 
 /** Looks again soon after each commit that has changed something, for as long as the element is shown. */

@@ -8,6 +8,7 @@ use super::{CHANGED_AT, Call, FLAGS, HashAgg, PERSISTED, USED};
 use crate::StateRequest;
 use crate::state::recent::Recent;
 use crate::state::write::{StateTable, sorted};
+use crate::time::expiry::ExpiryRule;
 use arrow::array::{Array, ArrayRef, BinaryArray, RecordBatch};
 use eddyline_types::{Chunk, Result};
 
@@ -130,6 +131,19 @@ impl HashAgg {
         let kept: Vec<u32> = records().filter(|(r, _)| recent.keeps(r[FLAGS] >> CHANGED_AT)).map(|(_, slot)| slot).collect();
         self.keep(&kept);
         self.resident = false;
+    }
+
+    /// Forgets the groups that have expired. No row will come for them, so the others stay resident.
+    pub(super) fn forget_expired(&mut self, rule: &ExpiryRule<'_>) -> Result<()> {
+        let mut kept: Vec<u32> = (0..self.keys.slots() as u32).filter(|slot| self.keys.record(*slot)[FLAGS] & USED != 0).collect();
+        let columns = self.keys.key_columns(&kept)?;
+        let expired = rule.select(kept.len(), true, &|column| Ok(columns[column].clone()))?;
+        if expired.contains(&true) {
+            let mut expired = expired.into_iter();
+            kept.retain(|_| expired.next() == Some(false));
+            self.keep(&kept);
+        }
+        Ok(())
     }
 
     fn keep(&mut self, kept: &[u32]) {

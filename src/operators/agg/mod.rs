@@ -21,6 +21,7 @@ mod value;
 use super::state::keys::KeyTable;
 use super::state::waiting::Waiting;
 use super::state::write::StateTable;
+use super::time::expiry::ExpiryRule;
 use super::{OpContext, Operator, StateRows, Step, row_errors};
 use crate::same::not_distinct;
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, BooleanArray, Int64Array, RecordBatch, RecordBatchOptions};
@@ -438,6 +439,10 @@ impl Operator for HashAgg {
     fn evict(&mut self, bytes: usize) -> Result<()> {
         self.forget(bytes);
         Ok(())
+    }
+
+    fn expire(&mut self, rule: &ExpiryRule<'_>) -> Result<()> {
+        if rule.table() == self.table.desc.id { self.forget_expired(rule) } else { Ok(()) }
     }
 
     fn state_rows(&self) -> usize {

@@ -10,7 +10,7 @@
 //! nothing but such rows of their left side: [`Unpaired`].
 
 mod cold;
-mod pairs;
+pub(crate) mod pairs;
 mod side;
 
 use super::state::arena::split_weights;
@@ -18,6 +18,7 @@ use super::state::column::NIL;
 use super::state::keys::KeyTable;
 use super::state::known::Known;
 use super::state::waiting::Waiting;
+use super::time::expiry::ExpiryRule;
 use super::{OpContext, Operator, StateRows, Step, row_errors};
 use arrow::array::{ArrayRef, BooleanArray, RecordBatch, RecordBatchOptions, UInt32Array};
 use arrow::buffer::{BooleanBuffer, NullBuffer};
@@ -407,7 +408,7 @@ impl HashJoin {
 }
 
 /// Positions for `take`: `NIL` is NULL.
-fn positions(rows: &[u32]) -> UInt32Array {
+pub(crate) fn positions(rows: &[u32]) -> UInt32Array {
     let nulls = rows.contains(&NIL).then(|| NullBuffer::new(BooleanBuffer::collect_bool(rows.len(), |i| rows[i] != NIL)));
     let values = rows.iter().map(|r| if *r == NIL { 0 } else { *r }).collect::<Vec<_>>();
     UInt32Array::new(values.into(), nulls)
@@ -476,6 +477,13 @@ impl Operator for HashJoin {
             return Ok(());
         }
         self.keep((self.keys.len() as f64 * bytes as f64 / held as f64) as usize)
+    }
+
+    fn expire(&mut self, rule: &ExpiryRule<'_>) -> Result<()> {
+        let Some(side) = self.sides.iter_mut().find(|side| side.table().desc.id == rule.table()) else { return Ok(()) };
+        let emptied = side.expire(&mut self.keys, rule)?;
+        self.drop_unused_keys(emptied.into_iter());
+        Ok(())
     }
 
     fn state_rows(&self) -> usize {

@@ -9,6 +9,7 @@ use crate::state::hash;
 use crate::state::index::{Found, HashIndex};
 use crate::state::keys::KeyTable;
 use crate::state::write::StateTable;
+use crate::time::expiry::ExpiryRule;
 use arrow::array::ArrayRef;
 use eddyline_protocol::TableDesc;
 use eddyline_protocol::TableWrite;
@@ -18,6 +19,7 @@ use eddyline_types::{Error, Result};
 /// See the module's documentation.
 pub struct Side {
     table: StateTable,
+    key_columns: Vec<usize>,
     /// The rows.
     pub rows: RowArena,
     /// The next row with the same join key.
@@ -49,6 +51,7 @@ impl Side {
         Ok(Side {
             rows: RowArena::new(&side.schema)?,
             table: StateTable::new(table)?,
+            key_columns: side.keys.clone(),
             next: Vec::new(),
             unique: if appends { None } else { Some(Unique::default()) },
             matched: padded.then(Vec::new),
@@ -199,6 +202,39 @@ impl Side {
         }
         self.next = next;
         Ok(heads)
+    }
+
+    /// Forgets the rows that have expired. Returns the keys that have lost their last row on this side.
+    pub fn expire(&mut self, keys: &mut KeyTable, rule: &ExpiryRule<'_>) -> Result<Vec<u32>> {
+        let mut gone = self.rows.live_rows();
+        let mut expired = rule.select(gone.len(), true, &|column| self.rows.gather(column, &gone))?.into_iter();
+        gone.retain(|_| expired.next() == Some(true));
+        let columns = self.key_columns.iter().map(|column| self.rows.gather(*column, &gone));
+        let mut slots = Vec::new();
+        keys.find_or_insert(&columns.collect::<Result<Vec<_>>>()?, gone.len(), &mut slots)?;
+        slots.sort_unstable();
+        slots.dedup();
+        if let Some(unique) = &mut self.unique {
+            gone.iter().for_each(|row| unique.index.remove(unique.hashes[*row as usize], *row));
+        }
+        self.rows.discard(&gone);
+        for slot in &slots {
+            let (mut row, mut previous) = (self.head(keys.record(*slot)), NIL);
+            while row != NIL {
+                let next = self.next[row as usize];
+                if self.rows.is_live(row) {
+                    self.unique.iter_mut().for_each(|unique| unique.previous[row as usize] = previous);
+                    previous = row;
+                } else if previous == NIL {
+                    self.set_head(keys.record_mut(*slot), next);
+                } else {
+                    self.next[previous as usize] = next;
+                }
+                row = next;
+            }
+        }
+        slots.retain(|slot| self.head(keys.record(*slot)) == NIL);
+        Ok(slots)
     }
 
     /// What changed since the last checkpoint.

@@ -1,21 +1,23 @@
 //! Operators over rows in order: top-N, window functions, aggregates that need all rows of a group.
 //!
-//! Rows are kept by partition, each partition in order (reading order: [`rows`], [`top`], [`window`], [`running`], [`group`]). An epoch's deltas are consolidated at its barrier; then
+//! Rows are kept by partition, each partition in order (reading order: [`rows`], [`top`], [`window`], [`running`], [`group`], [`as_of`]). An epoch's deltas are consolidated at its barrier; then
 //! every partition that they touch is looked at before and after, and the difference is emitted.
 //!
 //! Invariant: at every barrier the sum of all that was emitted is the function's result over the sum of all input.
 
+mod as_of;
 mod group;
 mod rows;
 mod running;
 mod top;
 mod window;
 
+use crate::time::expiry::ExpiryRule;
 use crate::{OpContext, Operator, StateRequest, StateRows, Step, row_errors};
 use arrow::array::{ArrayRef, Int64Array, RecordBatch};
 use arrow::compute::cast;
 use arrow::datatypes::SchemaRef;
-use eddyline_protocol::plan::{GroupAggNode, TopNode, WindowNode};
+use eddyline_protocol::plan::{AsOfNode, GroupAggNode, TopNode, WindowNode};
 use eddyline_protocol::{Barrier, BarrierKind, TableDesc};
 use eddyline_types::{Chunk, Error, Result, TableId};
 use rows::{Change, Partitions};
@@ -30,6 +32,7 @@ enum Shape {
     Top(TopNode),
     Window(window::Functions),
     Groups(group::Groups),
+    AsOf(as_of::Matcher),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -77,6 +80,11 @@ impl Ordered {
         Ok(Self::new(Partitions::new(&node.rows, input, desc)?, Shape::Window(window::Functions::new(node, input)?), output))
     }
 
+    /// ASOF JOIN.
+    pub fn as_of(node: &AsOfNode, input: &SchemaRef, output: &SchemaRef, desc: TableDesc) -> Result<Self> {
+        Ok(Self::new(Partitions::new(&node.rows, input, desc)?, Shape::AsOf(as_of::Matcher::new(node)?), output))
+    }
+
     /// Aggregates of groups.
     pub fn groups(
         node: &GroupAggNode,
@@ -113,16 +121,22 @@ impl Ordered {
                 while next < self.changes.len() && before.len() + after.len() < STEP_ROWS {
                     let change = &self.changes[next];
                     let reach = functions.reach(partitions, change)?;
-                    let part = partitions.around(change, reach);
+                    let part = functions.around(partitions, change, reach)?;
                     let state = functions.behind(partitions, change.slot, part.start)?;
                     before.add(partitions, functions, change.slot, part, &state)?;
                     partitions.apply(change)?;
-                    after.add(partitions, functions, change.slot, partitions.around(change, reach), &state)?;
+                    after.add(partitions, functions, change.slot, functions.around(partitions, change, reach)?, &state)?;
                     next += 1;
                 }
                 let deltas = functions.difference(partitions, &before, &after, cx)?;
                 let weights: Vec<i64> = (0..deltas.rows.len()).map(|i| if i < deltas.gone { -1 } else { 1 }).collect();
                 self.emit(&deltas.rows, &weights, &deltas.values)?;
+            }
+            Shape::AsOf(matcher) => {
+                let changes = &self.changes[next..self.changes.len().min(next + OUTPUT_ROWS)];
+                next += changes.len();
+                let deltas = matcher.apply(partitions, changes)?;
+                self.emit(&deltas.rows, &deltas.weights, &deltas.values)?;
             }
             Shape::Groups(groups) => {
                 let mut deltas = group::Deltas::default();
@@ -173,7 +187,7 @@ impl Operator for Ordered {
                     self.phase = Phase::Loading;
                     let of_groups = match &self.shape {
                         Shape::Groups(groups) => groups.table(),
-                        Shape::Top(_) | Shape::Window(_) => None,
+                        Shape::Top(_) | Shape::Window(_) | Shape::AsOf(_) => None,
                     };
                     let first = std::iter::once(self.partitions.first_rows());
                     return Ok(Step::Need(first.chain(of_groups.map(StateRequest::Load)).collect()));
@@ -250,6 +264,15 @@ impl Operator for Ordered {
             groups.renumbered();
         }
         self.partitions.keep((self.partitions.partitions() as f64 * bytes as f64 / held as f64) as usize)
+    }
+
+    fn expire(&mut self, rule: &ExpiryRule<'_>) -> Result<()> {
+        if !self.partitions.expire(rule)?.is_empty()
+            && let Shape::Groups(groups) = &mut self.shape
+        {
+            groups.renumbered();
+        }
+        Ok(())
     }
 
     fn state_rows(&self) -> usize {

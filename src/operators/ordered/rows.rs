@@ -6,6 +6,7 @@ use crate::state::keys::KeyTable;
 use crate::state::known::Known;
 use crate::state::net::{Left, Net};
 use crate::state::write::{StateTable, sorted};
+use crate::time::expiry::ExpiryRule;
 use arrow::array::{ArrayRef, BinaryArray, UInt32Array};
 use arrow::compute;
 use arrow::datatypes::{DataType, Schema, SchemaRef};
@@ -64,6 +65,13 @@ pub struct Change {
     added: Vec<u32>,
     /// Rows with their new weights; 0: they leave.
     weights: Vec<(u32, i64)>,
+}
+
+impl Change {
+    /// The rows that are new.
+    pub fn added(&self) -> &[u32] {
+        &self.added
+    }
 }
 
 impl Partitions {
@@ -141,6 +149,35 @@ impl Partitions {
         self.rows.keep(&rows)?;
         self.slots.keep(&kept);
         Ok(())
+    }
+
+    /// Forgets the rows that have expired. Returns the partitions that lost some.
+    pub fn expire(&mut self, rule: &ExpiryRule<'_>) -> Result<Vec<u32>> {
+        let mut gone = self.lists.concat();
+        let mut expired = rule.select(gone.len(), true, &|column| self.rows.gather(column, &gone))?.into_iter();
+        gone.retain(|_| expired.next() == Some(true));
+        self.rows.discard(&gone);
+        gone.iter().for_each(|row| self.keys[*row as usize] = None);
+        let mut shortened = Vec::new();
+        for (list, slot) in self.lists.iter_mut().zip(0..) {
+            let before = list.len();
+            list.retain(|row| self.rows.is_live(*row));
+            shortened.extend((list.len() < before).then_some(slot));
+        }
+        self.vacant.extend(&shortened);
+        self.drop_vacant();
+        Ok(shortened)
+    }
+
+    /// For each partition, the bytes at the start of its rows' keys that are the same in all.
+    pub fn prefix_lengths(&self, slots: &[u32]) -> Result<Vec<usize>> {
+        let prefixes = self.table.codec.encode(&self.slots.key_columns(slots)?, slots.len())?;
+        Ok(prefixes.offsets().lengths().collect())
+    }
+
+    /// A row's partition and order, in key encoding.
+    pub fn order_bytes(&self, row: u32) -> &[u8] {
+        self.key(row).map_or(&[], |key| &key.bytes[..key.peers as usize])
     }
 
     /// A partition's rows.
@@ -374,6 +411,12 @@ impl Partitions {
         for row in self.left.drain(..) {
             self.keys[row as usize] = None;
         }
+        self.drop_vacant();
+        self.known.checkpointed();
+        Ok(writes)
+    }
+
+    fn drop_vacant(&mut self) {
         for slot in std::mem::take(&mut self.vacant) {
             let record = self.slots.record_mut(slot);
             // It may have become vacant twice, or have got rows again.
@@ -385,8 +428,6 @@ impl Partitions {
             }
         }
         self.slots.compact(|record| record[USED] == 1);
-        self.known.checkpointed();
-        Ok(writes)
     }
 
     /// Number of partitions held.

@@ -8,6 +8,7 @@ use arrow::array::{Array, ArrayRef, UInt32Array, new_null_array};
 use arrow::compute;
 use arrow::datatypes::Schema;
 use eddyline_expr::errors::is_data_error;
+use eddyline_expr::time_frames::integers;
 use eddyline_expr::windows::CompiledWindow;
 use eddyline_protocol::plan::WindowNode;
 use eddyline_types::Result;
@@ -19,6 +20,8 @@ pub struct Functions {
     /// Those whose values go on from the rows before.
     running: Calls,
     margin: Option<usize>,
+    /// If all calls find sessions: the time column and the gap.
+    session: Option<(usize, i64)>,
 }
 
 /// Rows of several partitions, one after the other; a row stands there as often as it exists.
@@ -105,7 +108,30 @@ impl Functions {
             // Rows whose value may change, and those that they look at. What lies further out looks the same before and after.
             before + after
         });
-        Ok(Functions { calls, running, margin })
+        let session = calls.first().and_then(|(call, _)| call.session());
+        let session = session.filter(|_| calls.iter().all(|(call, _)| call.session() == session));
+        Ok(Functions { calls, running, margin: session.map_or(margin, |_| Some(1)), session })
+    }
+
+    /// The part of a partition whose values a change can affect, with the rows that they depend on.
+    pub fn around(&self, partitions: &Partitions, change: &Change, reach: Reach) -> Result<Range<usize>> {
+        let mut part = partitions.around(change, reach);
+        let Some((column, gap)) = self.session.filter(|_| !part.is_empty()) else { return Ok(part) };
+        let list = partitions.list(change.slot);
+        // For each row but the first, whether it is in the session of the one before.
+        let links = |rows: Range<usize>| -> Result<Vec<bool>> {
+            let times: Vec<Option<i64>> = integers(&partitions.gather(column, &list[rows])?)?.iter().collect();
+            Ok(times.windows(2).map(|pair| pair[0].zip(pair[1]).is_some_and(|(a, b)| b < a.saturating_add(gap))).collect())
+        };
+        for step in (3..).map(|power| 1usize << power) {
+            let back = links(part.start.saturating_sub(step)..part.start + 1)?.iter().rev().take_while(|linked| **linked).count();
+            let ahead = links(part.end - 1..list.len().min(part.end + step))?.iter().take_while(|linked| **linked).count();
+            part = part.start - back..part.end + ahead;
+            if back < step && ahead < step {
+                break;
+            }
+        }
+        Ok(part)
     }
 
     /// How far around a change its partition is to be looked at. To be asked before it is applied.

@@ -46,11 +46,29 @@ impl Head {
                 visit(Id::Edge(edge));
                 visit(Id::Table(progress));
             }
+            Head::DynamicFilter(filter) => filter.ids_mut(visit),
+            Head::TemporalJoin(join) => join.ids_mut(visit),
         }
+    }
+
+    /// Its own state tables.
+    pub fn tables(&self) -> Vec<TableId> {
+        tables_of(|visit| self.clone().ids_mut(visit))
     }
 }
 
+fn tables_of(walk: impl FnOnce(&mut dyn FnMut(Id<'_>))) -> Vec<TableId> {
+    let mut tables = Vec::new();
+    walk(&mut |id| tables.extend(if let Id::Table(table) = id { Some(*table) } else { None }));
+    tables
+}
+
 impl NodeKind {
+    /// Its state tables.
+    pub fn tables(&self) -> Vec<TableId> {
+        tables_of(|visit| self.clone().ids_mut(visit))
+    }
+
     pub(super) fn ids_mut(&mut self, visit: &mut dyn FnMut(Id<'_>)) {
         match self {
             NodeKind::HashAgg(agg) => agg.ids_mut(visit),
@@ -59,6 +77,19 @@ impl NodeKind {
             NodeKind::Window(window) => window.rows.ids_mut(visit),
             NodeKind::Materialize(m) => m.ids_mut(visit),
             NodeKind::Sink(sink) => sink.ids_mut(visit),
+            NodeKind::Watermark(node) => {
+                visit(Id::Relation(&mut node.relation));
+                node.splits.iter_mut().for_each(|table| visit(Id::Table(table)));
+            }
+            NodeKind::LateRows(node) => {
+                visit(Id::Relation(&mut node.relation));
+                visit(Id::Table(&mut node.state));
+            }
+            NodeKind::DeriveWatermarks(all) => {
+                all.iter_mut().flat_map(|derived| &mut derived.label).for_each(|label| visit(Id::Relation(&mut label.relation)));
+            }
+            NodeKind::DynamicFilter(filter) => filter.ids_mut(visit),
+            NodeKind::AsOfJoin(join) => join.rows.ids_mut(visit),
             NodeKind::RowId | NodeKind::Filter { .. } | NodeKind::Project { .. } | NodeKind::Expand(_) | NodeKind::Unnest(_) => {}
         }
     }
@@ -139,6 +170,7 @@ impl FragmentGraph {
             fragment(f);
         }
         table(&mut self.errors_table);
+        self.expiries.iter_mut().for_each(|expiry| table(&mut expiry.table));
         next.fragment += max.fragment;
         next.edge += max.edge;
         next.operator += max.operator;

@@ -13,6 +13,7 @@ mod ordered;
 mod recursion;
 mod rows;
 mod sink;
+mod time;
 
 pub use agg::{AggCall, AggFunction, AggNode};
 pub use ids::NextIds;
@@ -22,8 +23,13 @@ pub use ordered::{GroupAggNode, OrderedRows, Rank, TopNode, WindowNode};
 pub use recursion::{RecursionNode, RecursionStep, StepKind};
 pub use rows::{ExpandNode, UnnestNode};
 pub use sink::{SinkLog, SinkMode, SinkNode, change};
+pub use time::{
+    AsOfNode, DerivedWatermark, DynamicFilterNode, EventTime, Expiry, ExpiryBound, FilterBound, INGESTED_AT, LateColumn, LateRowsNode,
+    SparedRows, TemporalJoinNode, TimeBound, TimeStep, TimeTerm, WatermarkDef, WatermarkLabel, WatermarkNode,
+};
 
 use crate::catalog::ConnectorSpec;
+use crate::codec::{added_in, needs, since};
 use crate::table::TableDesc;
 use arrow::datatypes::{DataType, SchemaRef};
 use eddyline_types::{EdgeId, FragmentId, ObjectId, OperatorId, TableId};
@@ -55,6 +61,9 @@ pub struct FragmentGraph {
     pub output: Option<FragmentId>,
     /// Rows that failed to evaluate: see [`crate::report`].
     pub errors_table: TableId,
+    /// State tables that are cleaned as time passes.
+    #[serde(deserialize_with = "since::<12, _, _>", serialize_with = "added_in::<12, _, _>")]
+    pub expiries: Vec<Expiry>,
 }
 
 /// A subtree of the plan with one hash distribution; runs as shards.
@@ -110,6 +119,10 @@ pub enum Head {
     /// `edge` is a `NoShuffle` edge from the upstream's output fragment; `table` is the upstream's table;
     /// `columns` are the columns of the upstream's table that are wanted, in order. `progress` has rows `(vnode int32 key, position binary, done bool)`.
     Backfill { edge: EdgeId, upstream: ObjectId, table: TableId, columns: Vec<usize>, progress: TableId },
+    /// A comparison with a scalar subquery; port 0 has the rows, port 1 the value.
+    DynamicFilter(#[serde(serialize_with = "needs::<12, _, _>")] Box<DynamicFilterNode>),
+    /// Lookups in another job's table.
+    TemporalJoin(#[serde(serialize_with = "needs::<12, _, _>")] Box<TemporalJoinNode>),
 }
 
 /// One operator of a chain.
@@ -149,6 +162,16 @@ pub enum NodeKind {
     Materialize(MaterializeNode),
     /// Ends in a sink.
     Sink(Box<SinkNode>),
+    /// Computes the watermark of a reader or of statements.
+    Watermark(#[serde(serialize_with = "needs::<12, _, _>")] Box<WatermarkNode>),
+    /// Sets late rows aside.
+    LateRows(#[serde(serialize_with = "needs::<12, _, _>")] Box<LateRowsNode>),
+    /// Passes rows on under other watermarks.
+    DeriveWatermarks(#[serde(serialize_with = "needs::<12, _, _>")] Vec<DerivedWatermark>),
+    /// A comparison with the clock or a watermark.
+    DynamicFilter(#[serde(serialize_with = "needs::<12, _, _>")] Box<DynamicFilterNode>),
+    /// ASOF JOIN.
+    AsOfJoin(#[serde(serialize_with = "needs::<12, _, _>")] Box<AsOfNode>),
 }
 
 impl NodeKind {
@@ -166,6 +189,12 @@ impl NodeKind {
             NodeKind::Window(_) => "Window",
             NodeKind::Materialize(_) => "Materialize",
             NodeKind::Sink(_) => "Sink",
+            NodeKind::Watermark(_) => "Watermark",
+            NodeKind::LateRows(_) => "LateRows",
+            NodeKind::DeriveWatermarks(_) => "DeriveWatermarks",
+            NodeKind::DynamicFilter(node) if matches!(node.bound, FilterBound::Watermark(_)) => "EmitOnClose",
+            NodeKind::DynamicFilter(_) => "DynamicFilter",
+            NodeKind::AsOfJoin(_) => "AsOfJoin",
         }
     }
 }
@@ -180,6 +209,17 @@ impl Head {
             Head::Join(_) => "HashJoin",
             Head::Recursion(_) => "Recursion",
             Head::Backfill { .. } => "Backfill",
+            Head::DynamicFilter(_) => "DynamicFilter",
+            Head::TemporalJoin(_) => "TemporalJoin",
+        }
+    }
+
+    /// The table of another job that it reads.
+    pub fn upstream_table(&self) -> Option<TableId> {
+        match self {
+            Head::Backfill { table, .. } => Some(*table),
+            Head::TemporalJoin(join) => Some(join.table),
+            _ => None,
         }
     }
 }
@@ -221,6 +261,12 @@ pub enum Dispatch {
     NoShuffle,
     /// Shard i of the sender to shard `i mod n`, whatever the rows.
     Forward,
+    /// As `Forward`, but every shard gets the barriers and watermarks of all.
+    Local,
+    /// Barriers and watermarks to every shard, and no rows.
+    Watermarks,
+    /// Only barriers, from shard i to shard i.
+    Barriers,
 }
 
 impl FragmentGraph {
@@ -260,14 +306,14 @@ impl FragmentGraph {
 
     /// Whether it reads nothing that could change.
     pub fn is_constant(&self) -> bool {
-        self.fragments.iter().all(|f| matches!(f.head, Head::Receive { .. } | Head::Join(_) | Head::Recursion(_)))
+        self.fragments.iter().all(|f| matches!(f.head, Head::Receive { .. } | Head::Join(_) | Head::Recursion(_) | Head::DynamicFilter(_)))
     }
 
     /// The relation that an object's job must wait for in backfills: all upstream relations read by this graph.
     pub fn backfills(&self) -> impl Iterator<Item = ObjectId> + '_ {
         self.fragments.iter().filter_map(|f| match &f.head {
             Head::Backfill { upstream, .. } => Some(*upstream),
-            Head::Source { .. } | Head::Dml { .. } | Head::Receive { .. } | Head::Join(_) | Head::Recursion(_) => None,
+            _ => None,
         })
     }
 }

@@ -29,6 +29,7 @@ pub(crate) fn relation(name: &str, reads: &[ObjectId]) -> Relation {
         index: None,
         subscription: None,
         needs_migration: false,
+        time: Default::default(),
     }
 }
 
@@ -77,5 +78,5 @@ pub(crate) fn graph(reads: &[ObjectId]) -> FragmentGraph {
         })
         .collect();
     let tables = (1..=2 + reads.len() as u32).map(table).collect();
-    FragmentGraph { fragments, edges, tables, output: Some(FragmentId(1)), errors_table: TableId(2) }
+    FragmentGraph { fragments, edges, tables, output: Some(FragmentId(1)), errors_table: TableId(2), expiries: Vec::new() }
 }

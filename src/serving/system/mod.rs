@@ -16,6 +16,7 @@ mod shapes;
 pub mod state;
 pub mod table;
 mod types;
+pub mod watermarks;
 
 pub use datafusion::catalog::TableFunction;
 pub use datafusion::logical_expr::{ScalarUDF, TableSource};

@@ -145,6 +145,8 @@ pub struct OperatorRow {
     pub state_rows: u64,
     /// Bytes of its state.
     pub state_bytes: u64,
+    /// The watermarks that it shows.
+    pub watermarks: Vec<eddyline_protocol::watermark::WatermarkStatus>,
 }
 
 /// One domain.

@@ -48,7 +48,7 @@ pub(crate) struct Binder<'a> {
     /// The query of a view: no parameters, no system tables; sources are allowed.
     for_view: bool,
     /// Relations that were looked up.
-    reads: RefCell<BTreeSet<eddyline_types::ObjectId>>,
+    pub(crate) reads: RefCell<BTreeSet<eddyline_types::ObjectId>>,
     /// The table whose hidden columns are visible: the one that FOR UPDATE locks.
     bare: std::cell::Cell<Option<eddyline_types::ObjectId>>,
     /// The view whose query this is: it knows tables as they were when it was created.

@@ -7,7 +7,7 @@ use eddyline_protocol::RelationKind;
 use eddyline_protocol::catalog::secret_reference;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, ObjectName};
-use sqlparser::tokenizer::Token;
+use sqlparser::tokenizer::{Token, TokenWithSpan};
 use std::collections::BTreeMap;
 
 /// CREATE SOURCE, TABLE or SINK.
@@ -25,6 +25,12 @@ pub(crate) struct CreateTree {
     /// Column names of PRIMARY KEY, wherever it stood.
     pub primary_key: Vec<Named>,
     pub append_only: bool,
+    /// `WATERMARK FOR column AS expr`.
+    pub watermark: Option<(Named, ast::Expr)>,
+    /// The options of WITH that are about time, not about the connector.
+    pub time_options: BTreeMap<String, String>,
+    /// EMIT ON WINDOW CLOSE.
+    pub emits_on_close: bool,
     pub options: BTreeMap<String, String>,
     pub format: String,
     pub encode: String,
@@ -68,6 +74,8 @@ pub(crate) struct CreateViewTree {
     pub columns: Vec<Named>,
     pub query: Box<ast::Query>,
     pub query_text: String,
+    /// EMIT ON WINDOW CLOSE.
+    pub emits_on_close: bool,
     pub zone: Option<String>,
     /// The byte of the statement's text at which the list of options starts, or would.
     pub options_at: usize,
@@ -133,28 +141,61 @@ fn parse_view(c: &mut Cursor<'_>, materialized: bool) -> Result<CreateViewTree> 
     let zone = if has_options { options(c)?.remove("timezone") } else { None };
     c.expect_words(&["as"])?;
     let (query, query_text) = parse_query(c)?;
-    Ok(CreateViewTree { materialized, or_replace: false, if_not_exists, name, columns, query, query_text, zone, options_at })
+    if !materialized && c.at_words(&EMIT_ON_CLOSE) {
+        return Err(c
+            .refuse("EMIT ON WINDOW CLOSE in a view that is not materialized")
+            .with_hint("Put it on the materialized view or sink that reads this one."));
+    }
+    let emits_on_close = parse_emit(c);
+    Ok(CreateViewTree {
+        materialized,
+        or_replace: false,
+        if_not_exists,
+        name,
+        columns,
+        query,
+        query_text,
+        emits_on_close,
+        zone,
+        options_at,
+    })
 }
 
-/// A query up to the end of the statement, and its text.
+const EMIT_ON_CLOSE: [&str; 4] = ["emit", "on", "window", "close"];
+const EMIT_IMMEDIATELY: [&str; 2] = ["emit", "immediately"];
+
+/// Whether EMIT ON WINDOW CLOSE follows.
+fn parse_emit(c: &mut Cursor<'_>) -> bool {
+    !c.eat_words(&EMIT_IMMEDIATELY) && c.eat_words(&EMIT_ON_CLOSE)
+}
+
+/// A query up to EMIT or the end of the statement, and its text.
 fn parse_query(c: &mut Cursor<'_>) -> Result<(Box<ast::Query>, String)> {
-    let start = c.byte();
-    let rest = c.rest();
-    let emit = rest.windows(4).position(|w| {
-        let words = ["emit", "on", "window", "close"];
-        w.iter()
-            .zip(words)
-            .all(|(t, word)| matches!(&t.token, Token::Word(v) if v.quote_style.is_none() && v.value.eq_ignore_ascii_case(word)))
-    });
-    if let Some(at) = emit {
-        let position = c.positions().of_location(rest[at].span.start);
-        return Err(Error::unsupported("EMIT ON WINDOW CLOSE is not supported")
-            .with_hint("Without it the view shows the rows of open windows too, as they change.")
-            .with_position(position));
+    if let Some(end) = emit_position(c.rest()) {
+        return query_of(c, end);
     }
+    let start = c.byte();
     let mut query = c.sqlparser(|p| p.parse_query())?;
     check_depth(query.as_mut())?;
-    // WITH after a sink's query belongs to the statement.
+    Ok((query, c.text()[start..c.byte()].trim_end().to_string()))
+}
+
+/// Where EMIT ends a query, which would take it for an alias.
+fn emit_position(tokens: &[TokenWithSpan]) -> Option<usize> {
+    let is_at = |at: usize, words: &[&str]| tokens[at..].iter().take(words.len()).map(super::word).eq(words.iter().copied());
+    (0..tokens.len()).find(|at| is_at(*at, &EMIT_ON_CLOSE) || is_at(*at, &EMIT_IMMEDIATELY) && at + 2 == tokens.len())
+}
+
+/// The query that the next `length` tokens are, and its text.
+fn query_of(c: &mut Cursor<'_>, length: usize) -> Result<(Box<ast::Query>, String)> {
+    let (start, tokens) = (c.byte(), &c.rest()[..length]);
+    let mut inner = Cursor::new(c.text(), c.positions(), tokens);
+    let mut query = inner.sqlparser(|p| p.parse_query())?;
+    inner.expect_end()?;
+    check_depth(query.as_mut())?;
+    for _ in tokens {
+        c.next();
+    }
     Ok((query, c.text()[start..c.byte()].trim_end().to_string()))
 }
 
@@ -169,6 +210,9 @@ fn parse_relation(c: &mut Cursor<'_>, kind: RelationKind, temporary: bool) -> Re
         columns: Vec::new(),
         primary_key: Vec::new(),
         append_only: false,
+        watermark: None,
+        time_options: BTreeMap::new(),
+        emits_on_close: false,
         options: BTreeMap::new(),
         format: String::new(),
         encode: String::new(),
@@ -185,8 +229,10 @@ fn parse_relation(c: &mut Cursor<'_>, kind: RelationKind, temporary: bool) -> Re
     if has_list {
         parse_columns(c, &mut tree)?;
     }
+    // A watermark's days are those of a time zone, which its definition must name.
+    tree.options_at = tree.watermark.as_ref().map(|_| c.byte().min(c.byte_range().1) - c.byte_range().0);
     let has_no_columns = tree.columns.is_empty();
-    let others = if tree.primary_key.is_empty() { "" } else { ", " };
+    let others = if tree.primary_key.is_empty() && tree.watermark.is_none() { "" } else { ", " };
     loop {
         if c.eat_words(&["append", "only"]) && kind == RelationKind::Table {
             tree.append_only = true;
@@ -198,9 +244,13 @@ fn parse_relation(c: &mut Cursor<'_>, kind: RelationKind, temporary: bool) -> Re
         } else if kind != RelationKind::Sink && c.eat_words(&["include"]) {
             include(c, &mut tree)?;
         } else if c.eat_words(&["with"]) {
-            tree.options_at = (kind == RelationKind::Sink).then(|| c.byte() - c.byte_range().0);
+            tree.options_at = (kind == RelationKind::Sink || tree.watermark.is_some()).then(|| c.byte() - c.byte_range().0);
             tree.options.extend(options(c)?);
+            let is_about_time = |name: &str| kind != RelationKind::Sink && (name.starts_with("watermark.") || name == "retention_seconds");
+            tree.time_options.extend(tree.options.extract_if(.., |name, _| is_about_time(name)));
             tree.zone = tree.options_at.and_then(|_| tree.options.remove("timezone")).or(tree.zone);
+        } else if kind == RelationKind::Sink && (c.at_words(&EMIT_ON_CLOSE) || c.at_words(&EMIT_IMMEDIATELY)) {
+            tree.emits_on_close = parse_emit(c);
         } else if c.eat_words(&["format"]) {
             tree.format = c.identifier()?.to_lowercase();
             if c.eat_words(&["encode"]) {
@@ -281,16 +331,8 @@ fn sink_query(c: &mut Cursor<'_>) -> Result<(Box<ast::Query>, String)> {
         w[1].token == Token::LParen
             && matches!(&w[0].token, Token::Word(v) if v.quote_style.is_none() && v.value.eq_ignore_ascii_case("with"))
     });
-    let start = c.byte();
-    let tokens = &rest[..with.unwrap_or(rest.len())];
-    let mut inner = Cursor::new(c.text(), c.positions(), tokens);
-    let mut query = inner.sqlparser(|p| p.parse_query())?;
-    inner.expect_end()?;
-    check_depth(query.as_mut())?;
-    for _ in tokens {
-        c.next();
-    }
-    Ok((query, c.text()[start..c.byte()].trim_end().to_string()))
+    let end = with.unwrap_or(rest.len());
+    query_of(c, emit_position(&rest[..end]).unwrap_or(end))
 }
 
 fn parse_columns(c: &mut Cursor<'_>, tree: &mut CreateTree) -> Result<()> {
@@ -307,7 +349,7 @@ fn parse_columns(c: &mut Cursor<'_>, tree: &mut CreateTree) -> Result<()> {
             c.expect(&Token::Comma)?;
             continue;
         } else if c.at_words(&["watermark", "for"]) {
-            return Err(c.refuse("WATERMARK"));
+            parse_watermark(c, tree)?;
         } else if c.eat_words(&["primary", "key"]) {
             if !tree.primary_key.is_empty() {
                 return Err(c.refuse("more than one PRIMARY KEY"));
@@ -337,6 +379,20 @@ fn parse_columns(c: &mut Cursor<'_>, tree: &mut CreateTree) -> Result<()> {
         }
         c.expect(&Token::Comma)?;
     }
+}
+
+fn parse_watermark(c: &mut Cursor<'_>, tree: &mut CreateTree) -> Result<()> {
+    if tree.watermark.is_some() {
+        return Err(c.refuse("more than one WATERMARK"));
+    }
+    c.expect_words(&["watermark", "for"])?;
+    let column = named(c)?;
+    c.expect_words(&["as"])?;
+    tree.watermark = Some((column, expression(c)?));
+    if c.at_words(&["with", "ttl"]) {
+        return Err(c.refuse("WATERMARK ... WITH TTL").with_hint("Use an APPEND ONLY table with retention_seconds."));
+    }
+    Ok(())
 }
 
 /// A column definition; `primary_key`: what has been said of it.

@@ -16,6 +16,8 @@ pub(crate) const EXCLUDE: &str = "\u{3}exclude ";
 pub(super) const PART: &str = "\u{3}part";
 /// `FETCH FIRST (n) ROWS` is `LIMIT (n) FETCH FIRST 'AS_LIMIT' ROWS`.
 pub(crate) const AS_LIMIT: &str = "\u{3}limit";
+/// `ORDER BY t SESSION WITH GAP g` is `ORDER BY t, SESSION_GAP = g`.
+pub(crate) const SESSION_GAP: &str = "\u{3}session gap";
 /// The column that DO NOTHING sets in MERGE.
 const NOTHING: &str = "\u{3}nothing";
 
@@ -140,6 +142,7 @@ fn rule(before: &str, ahead: &[&str], next_is_name: bool, bracket: &mut Bracket)
         }
         ("from" | "join" | "update" | "into" | "using", ["only", ..]) if next_is_name => (1, Vec::new()),
         ("from" | "join" | "lateral", ["rows", "from", "(", ..]) => (2, vec![mark(ROWS_FROM)]),
+        (_, ["session", "with", "gap", ..]) => (3, vec![Token::Comma, mark(SESSION_GAP), Token::Eq]),
         ("group", ["by", "distinct", ..]) => (2, vec![key("BY"), mark(DISTINCT), Token::Comma]),
         ("group", ["by", "all", next, ..]) if !ENDS_GROUP_BY.contains(next) => (2, vec![key("BY")]),
         (_, ["fetch", "first" | "next", "(", ..]) => {
@@ -193,6 +196,15 @@ fn exclude(window: &mut Vec<TokenWithSpan>, start: usize, what: &str) {
     }
 }
 
+/// Whether what follows a token is no name that the token still waits for.
+fn ends_operand(last: Option<&TokenWithSpan>) -> bool {
+    last.is_some_and(|last| match last.token {
+        Token::Word(_) => !matches!(word(last).as_str(), "from" | "join" | "as" | "on" | "and" | "or" | "not" | "only" | "lateral"),
+        Token::RParen | Token::RBracket | Token::Number(..) | Token::SingleQuotedString(_) => true,
+        _ => false,
+    })
+}
+
 /// `U&"name"`.
 fn is_unicode_name(first: &TokenWithSpan, rest: &[TokenWithSpan]) -> bool {
     matches!(rest, [TokenWithSpan { token: Token::Ampersand, .. }, TokenWithSpan { token: Token::Word(name), span }, ..]
@@ -228,6 +240,18 @@ pub(super) fn rewritten(tokens: Vec<TokenWithSpan>, positions: &Positions) -> Re
             (")", ["search", "depth" | "breadth", "first", ..] | ["cycle", _, "set" | ",", ..]) => {
                 let found = traversal::collapsed(&token, rest.as_slice());
                 replacement = found.map(|(count, name)| (count, vec![Token::make_keyword("FROM"), mark(&name)]));
+            }
+            // sqlparser knows ASOF only with MATCH_CONDITION. Its flag for GLOBAL stands in.
+            (_, ["asof" | "global", "join", ..] | ["asof" | "global", "left" | "inner" | "right" | "full", "join" | "outer", ..])
+                if ends_operand(out.last()) =>
+            {
+                if ahead[0] == "global" {
+                    return Err(refused("GLOBAL JOIN"));
+                }
+                replacement = Some((1, vec![Token::make_keyword("GLOBAL")]));
+            }
+            (_, ["match_condition", "(", ..]) => {
+                return Err(refused("MATCH_CONDITION").with_hint("Write ASOF JOIN ... ON l.key = r.key AND l.ts >= r.ts."));
             }
             ("", ["uescape", "", ..]) => return Err(refused("UESCAPE")),
             (_, ["u", "", "", ..]) if is_unicode_name(&token, rest.as_slice()) => {

@@ -193,6 +193,11 @@ impl Tree {
             _ => None,
         }
     }
+
+    /// Whether the statement says EMIT ON WINDOW CLOSE.
+    pub(crate) fn emits_on_close(&self) -> bool {
+        matches!(self, Tree::CreateView(view) if view.emits_on_close) || matches!(self, Tree::Create(sink) if sink.emits_on_close)
+    }
 }
 
 /// Runs `f` on a stack that is large enough for [`MAX_DEPTH`].

@@ -102,8 +102,9 @@ pub(crate) enum ObjectTree {
         name: ObjectName,
         text: Option<String>,
     },
-    /// `REPLAY ERRORS OF relation [INTO table] [WHERE condition]`.
+    /// `REPLAY ERRORS OF relation [INTO table] [WHERE condition]`, or the same with `LATE ROWS`.
     Replay {
+        is_late: bool,
         from: ObjectName,
         into: Option<ObjectName>,
         condition: Option<String>,
@@ -167,7 +168,8 @@ pub(super) fn parse_object(c: &mut Cursor<'_>) -> Result<Option<Tree>> {
     if let Some(rights) = rights::parse_rights(c)? {
         return Ok(tree(ObjectTree::Rights(rights)));
     }
-    if c.eat_words(&["replay", "errors", "of"]) {
+    let is_late = c.eat_words(&["replay", "late", "rows", "of"]);
+    if is_late || c.eat_words(&["replay", "errors", "of"]) {
         let from = c.object_name()?;
         let into = if c.eat_words(&["into"]) { Some(c.object_name()?) } else { None };
         let condition = if c.eat_words(&["where"]) {
@@ -177,7 +179,7 @@ pub(super) fn parse_object(c: &mut Cursor<'_>) -> Result<Option<Tree>> {
         } else {
             None
         };
-        return Ok(tree(ObjectTree::Replay { from, into, condition }));
+        return Ok(tree(ObjectTree::Replay { is_late, from, into, condition }));
     }
     if c.eat_words(&["refresh", "materialized", "view"]) {
         c.eat_words(&["concurrently"]);

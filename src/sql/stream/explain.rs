@@ -4,13 +4,15 @@ use super::aggregate::call_name;
 use super::ordered::Order;
 use super::plan::{Dist, JoinOp, Op, StreamPlan};
 use super::recursion::{Step, StepOp};
+use super::time::bounds::watermarks;
+use super::time::filter::{FilterKind, FilterOp};
 use super::{MAIN_TABLE, StreamJob};
 use crate::bind::{Binder, bind};
 use crate::parse::Tree;
 use crate::statement::{BindContext, Bound, Lookup, LookupValue, Parsed};
 use eddyline_expr::pg_types;
-use eddyline_protocol::plan::{JoinKind, Parallelism, Rank};
-use eddyline_protocol::{Catalog, Dispatch, EdgeFrom, FragmentGraph, Head, NodeKind};
+use eddyline_protocol::plan::{ExpiryBound, FilterBound, JoinKind, Parallelism, Rank, SparedRows};
+use eddyline_protocol::{Catalog, Dispatch, EdgeFrom, Fragment, FragmentGraph, Head, NodeKind, TableDesc};
 use eddyline_types::{Error, Result};
 
 /// Binds EXPLAIN statement.
@@ -161,10 +163,22 @@ fn node(plan: &StreamPlan, depth: usize, lines: &mut Vec<String>) {
             let upto = top.limit.map_or("on".to_string(), |l| format!("to {l}"));
             format!("TopN {rank} {} {upto}{}", top.offset + 1, order(&plan.inputs[0], &top.rows))
         }
-        Op::Window { rows, functions } => {
+        Op::Window { rows, functions, .. } => {
             let calls: Vec<&str> = functions.iter().map(|f| f.text.as_str()).collect();
             format!("Window {}{}", calls.join(", "), order(&plan.inputs[0], rows))
         }
+        Op::AsOf(join) => format!("AsOfJoin {}{}", names(&plan.inputs[0], &join.values), order(&plan.inputs[0], &join.rows)),
+        Op::TemporalJoin(join) => {
+            let residual = join.residual.as_ref().map_or(String::new(), |r| format!(" and {}", r.text));
+            format!(
+                "TemporalJoin {} {} by {}{residual}",
+                if join.is_outer { "left" } else { "inner" },
+                join.relation.name,
+                names(&plan.inputs[0], &join.keys)
+            )
+        }
+        Op::Watermarks(own) => format!("Watermarks of {}{}", own.relation.name, if own.is_checked { ", late rows set aside" } else { "" }),
+        Op::DynamicFilter(filter) => dynamic_filter(filter, plan),
         Op::Union => "Union".to_string(),
         Op::Exchange { hash } if hash.is_empty() => "Exchange to one shard".to_string(),
         Op::Exchange { hash } => format!("Exchange by {}", names(plan, hash)),
@@ -177,6 +191,10 @@ fn node(plan: &StreamPlan, depth: usize, lines: &mut Vec<String>) {
     if plan.append_only {
         notes.push("append only".to_string());
     }
+    let marked: Vec<usize> = watermarks(plan).iter().enumerate().filter_map(|(at, bound)| bound.as_ref().map(|_| at)).collect();
+    if !marked.is_empty() {
+        notes.push(format!("watermark ({})", names(plan, &marked)));
+    }
     notes.push(match &plan.dist {
         Dist::Single => "single".to_string(),
         Dist::Hash(hash) => format!("by ({})", names(plan, hash)),
@@ -186,6 +204,45 @@ fn node(plan: &StreamPlan, depth: usize, lines: &mut Vec<String>) {
     for input in &plan.inputs {
         node(input, depth + 1, lines);
     }
+}
+
+fn dynamic_filter(filter: &FilterOp, plan: &StreamPlan) -> String {
+    let bound = match &filter.kind {
+        FilterKind::Close => return format!("EmitOnClose by {}", name(plan, filter.column)),
+        FilterKind::Clock(expr) => expr.text.clone(),
+        FilterKind::Subquery => name(&plan.inputs[1], 0),
+    };
+    let bypass = filter.bypass.as_ref().map_or(String::new(), |bypass| format!(" OR {}", bypass.text));
+    format!("DynamicFilter {} {} {bound}{bypass}", name(plan, filter.column), filter.op)
+}
+
+/// Whether a state table can grow for ever.
+fn growth(table: &TableDesc, graph: &FragmentGraph) -> String {
+    if let Some(expiry) = graph.expiries.iter().find(|expiry| expiry.table == table.id) {
+        let column = crate::bind_output_name(table.schema.field(expiry.column).name());
+        return match (&expiry.bound, &expiry.spared) {
+            (ExpiryBound::Age(seconds), _) => format!("bounded by a retention of {seconds} seconds"),
+            (_, Some((_, SparedRows::Last(rows)))) => format!("bounded by the watermark of {column}, and {rows} older in each partition"),
+            _ => format!("bounded by the watermark of {column}"),
+        };
+    }
+    let of_node = |kind: &NodeKind| match kind {
+        NodeKind::DynamicFilter(filter) if matches!(filter.bound, FilterBound::Clock(_)) => Some("bounded by the clock"),
+        NodeKind::DynamicFilter(_) => Some("bounded by the watermark"),
+        NodeKind::Sink(_) => Some("bounded by delivery"),
+        NodeKind::Watermark(_) => Some("bounded by the splits"),
+        NodeKind::LateRows(_) => Some("bounded"),
+        NodeKind::Top(top) if top.append_only && top.rows.partition.is_empty() && top.limit.is_some() && top.rank == Rank::RowNumber => {
+            Some("bounded")
+        }
+        _ => None,
+    };
+    let of_fragment = |fragment: &Fragment| match &fragment.head {
+        Head::Source { offsets, .. } if *offsets == table.id => Some("bounded by the splits"),
+        Head::Backfill { progress, .. } if *progress == table.id => Some("bounded"),
+        _ => fragment.chain.iter().find(|node| node.kind.tables().contains(&table.id)).and_then(|node| of_node(&node.kind)),
+    };
+    if table.key.is_empty() { "bounded" } else { graph.fragments.iter().find_map(of_fragment).unwrap_or("unbounded") }.to_owned()
 }
 
 fn order(input: &StreamPlan, rows: &Order) -> String {
@@ -256,7 +313,10 @@ fn fragments(graph: &FragmentGraph, catalog: &Catalog, lines: &mut Vec<String>) 
                 }
                 NodeKind::Materialize(m) => format!("  [table {}; {:?}]", m.table, m.mode),
                 NodeKind::RowId | NodeKind::Filter { .. } | NodeKind::Project { .. } => String::new(),
-                NodeKind::Expand(_) | NodeKind::Unnest(_) => String::new(),
+                NodeKind::Expand(_) | NodeKind::Unnest(_) | NodeKind::DeriveWatermarks(_) => String::new(),
+                NodeKind::Watermark(_) | NodeKind::LateRows(_) | NodeKind::DynamicFilter(_) | NodeKind::AsOfJoin(_) => {
+                    node.kind.tables().iter().map(|table| format!("  [state table {table}]")).collect()
+                }
             };
             lines.push(format!("    {}{state}", node.kind.name()));
         }
@@ -273,6 +333,9 @@ fn fragments(graph: &FragmentGraph, catalog: &Catalog, lines: &mut Vec<String>) 
             Dispatch::Single => "single".into(),
             Dispatch::NoShuffle => "no shuffle".into(),
             Dispatch::Forward => "forward".into(),
+            Dispatch::Local => "local, with all watermarks".into(),
+            Dispatch::Watermarks => "watermarks only".into(),
+            Dispatch::Barriers => "barriers only".into(),
         };
         lines.push(format!("  {}: {from} -> fragment {}, columns {:?}, {how}", edge.id, edge.to, edge.columns));
     }
@@ -286,7 +349,8 @@ fn fragments(graph: &FragmentGraph, catalog: &Catalog, lines: &mut Vec<String>) 
             .collect();
         let keys: Vec<&str> = table.key.iter().map(|k| crate::bind_output_name(table.schema.field(k.column).name())).collect();
         let main = if table.id == MAIN_TABLE { " (materialized)" } else { "" };
-        lines.push(format!("  {}{main}: ({}) key ({}) distribution {}", table.id, columns.join(", "), keys.join(", "), table.distribution));
+        let (columns, keys, growth) = (columns.join(", "), keys.join(", "), growth(table, graph));
+        lines.push(format!("  {}{main}: ({columns}) key ({keys}) distribution {}; {growth}", table.id, table.distribution));
     }
 }
 
@@ -296,6 +360,14 @@ fn head(head: &Head, catalog: &Catalog) -> String {
             format!("Source {} ({})  [offsets table {offsets}]", relation_name(catalog, *relation), spec.connector)
         }
         Head::Dml { .. } => "Dml".to_string(),
+        Head::DynamicFilter(filter) => {
+            let edges: Vec<String> = filter.edges().iter().map(ToString::to_string).collect();
+            format!("DynamicFilter of edges {}  [state table {}]", edges.join(" and "), filter.state)
+        }
+        Head::TemporalJoin(join) => {
+            let state = join.emitted.as_ref().map_or(String::new(), |(_, table)| format!("  [state table {table}]"));
+            format!("TemporalJoin of edge {} with {}{state}", join.edges[0], relation_name(catalog, join.upstream))
+        }
         Head::Receive { edges } if edges.is_empty() => "Receive nothing".to_string(),
         Head::Receive { edges } => format!("Receive edges {}", edges.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")),
         Head::Join(join) => format!(

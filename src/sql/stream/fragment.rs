@@ -12,13 +12,14 @@ use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use eddyline_expr::aggregates;
 use eddyline_expr::windows::CompiledWindow;
 use eddyline_protocol::plan::{
-    AggCall, AggFunction, AggNode, ExpandNode, GroupAggNode, JoinNode, JoinSide, MaterializeMode, MaterializeNode, OrderedRows,
-    Parallelism, RecursionNode, RecursionStep, StepKind, TopNode, WindowNode,
+    AggCall, AggFunction, AggNode, AsOfNode, ExpandNode, Expiry, GroupAggNode, JoinNode, JoinSide, MaterializeMode, MaterializeNode,
+    OrderedRows, Parallelism, RecursionNode, RecursionStep, StepKind, TopNode, WindowNode,
 };
 use eddyline_protocol::report::{ERRORS_KEY, errors_schema};
 use eddyline_protocol::table::KeyColumn;
 use eddyline_protocol::{ColumnDef, Dispatch, Edge, EdgeFrom, Fragment, FragmentGraph, Head, Node, NodeKind, Relation, TableDesc};
 use eddyline_types::{EdgeId, Error, FragmentId, JobId, OperatorId, Result, TableId};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// A planned job.
@@ -27,20 +28,22 @@ pub(crate) struct Job {
     pub columns: Vec<ColumnDef>,
     pub key: Vec<usize>,
     pub append_only: bool,
+    /// Columns that have a watermark.
+    pub watermarked: Vec<usize>,
     /// The tree with what was added to it.
     pub tree: StreamPlan,
 }
 
 /// A fragment that is being built.
 pub(crate) struct Open {
-    fragment: Fragment,
+    pub fragment: Fragment,
 }
 
 /// A finished fragment as an input of others.
-struct Feed {
-    from: FragmentId,
+pub(crate) struct Feed {
+    pub from: FragmentId,
     /// Columns of its output that travel.
-    columns: Vec<usize>,
+    pub columns: Vec<usize>,
 }
 
 /// Collects the parts of a graph.
@@ -50,11 +53,15 @@ pub(crate) struct Builder {
     edges: Vec<Edge>,
     tables: Vec<TableDesc>,
     next: [u32; 4],
+    pub expiries: Vec<Expiry>,
+    /// The fragments of inputs that were built first, by the origins of their watermarks.
+    pub origins: BTreeMap<u32, FragmentId>,
 }
 
 impl Builder {
     pub(crate) fn new(relation: &Relation) -> Self {
-        Builder { name: relation.name.clone(), fragments: Vec::new(), edges: Vec::new(), tables: Vec::new(), next: [1, 1, 1, 3] }
+        let (fragments, edges, tables, expiries, origins) = Default::default();
+        Builder { name: relation.name.clone(), fragments, edges, tables, next: [1, 1, 1, 3], expiries, origins }
     }
 
     fn number(&mut self, kind: usize) -> u32 {
@@ -79,7 +86,7 @@ impl Builder {
         self.tables.push(TableDesc { id, job: JobId(0), name, schema, key, distribution });
     }
 
-    fn edge(&mut self, from: EdgeFrom, to: FragmentId, columns: Vec<usize>, dispatch: Dispatch) -> EdgeId {
+    pub(crate) fn edge(&mut self, from: EdgeFrom, to: FragmentId, columns: Vec<usize>, dispatch: Dispatch) -> EdgeId {
         let id = EdgeId(self.number(1));
         self.edges.push(Edge { id, from, to, columns, dispatch });
         id
@@ -125,10 +132,17 @@ impl Builder {
         let name = format!("{}_errors", self.name);
         self.push_table(ERRORS_TABLE, name, errors_schema(), ERRORS_KEY.to_vec(), 0);
         self.tables.sort_by_key(|t| t.id);
-        FragmentGraph { fragments: self.fragments, edges: self.edges, tables: self.tables, output, errors_table: ERRORS_TABLE }
+        FragmentGraph {
+            fragments: self.fragments,
+            edges: self.edges,
+            tables: self.tables,
+            output,
+            errors_table: ERRORS_TABLE,
+            expiries: self.expiries,
+        }
     }
 
-    fn feed(&mut self, plan: &StreamPlan) -> Result<Feed> {
+    pub(crate) fn feed(&mut self, plan: &StreamPlan) -> Result<Feed> {
         if let Op::Select { columns } = &plan.op {
             let inner = self.feed(&plan.inputs[0])?;
             return Ok(Feed { from: inner.from, columns: columns.iter().map(|c| inner.columns[*c]).collect() });
@@ -174,7 +188,7 @@ impl Builder {
                 let TopOp { rank, offset, limit, numbered, .. } = *top;
                 self.chain(plan, NodeKind::Top(Box::new(TopNode { rows, rank, offset, limit, numbered, append_only })))
             }
-            Op::Window { rows, functions } => {
+            Op::Window { rows, functions, .. } => {
                 let input = plan.inputs[0].arrow_schema();
                 functions.iter().try_for_each(|f| CompiledWindow::compile(&f.bytes, &input).map(|_| ()))?;
                 let rows = self.ordered(plan, "window", rows);
@@ -194,12 +208,26 @@ impl Builder {
                 self.open_receive(feeds, dispatch(hash), parallelism, schema)
             }
             Op::Join(join) => self.open_join(plan, join),
+            Op::AsOf(join) => {
+                let rows = OrderedRows { peers: join.rows.partition.len() + 2, ..self.ordered(plan, "asof", &join.rows) };
+                self.chain(
+                    plan,
+                    NodeKind::AsOfJoin(Box::new(AsOfNode { rows, is_inclusive: join.is_inclusive, values: join.values.clone() })),
+                )
+            }
+            Op::TemporalJoin(join) => self.open_temporal_join(plan, join),
+            Op::Watermarks(own) => self.open_watermarks(plan, own),
+            Op::DynamicFilter(filter) => self.open_dynamic_filter(plan, filter),
             Op::Recursion { distinct, steps } => self.open_recursion(plan, *distinct, steps),
             Op::Recursive { name } => Err(Error::internal(format!("the recursive query {name} is read outside its recursive term"))),
         }
     }
 
-    fn chain(&mut self, plan: &StreamPlan, kind: NodeKind) -> Result<Open> {
+    pub(crate) fn chain(&mut self, plan: &StreamPlan, kind: NodeKind) -> Result<Open> {
+        let tables = kind.tables();
+        if !tables.is_empty() {
+            self.expire(plan, &[tables]);
+        }
         let mut open = self.open(&plan.inputs[0])?;
         self.push(&mut open, kind, plan.arrow_schema());
         Ok(open)
@@ -316,6 +344,7 @@ impl Builder {
                 let edge = b.edge(EdgeFrom::Fragment(feed.from), id, feed.columns, dispatch(&hash));
                 sides.push(b.side(edge, &input.schema, keys, input.key.as_deref(), input.append_only, single));
             }
+            b.expire(plan, &sides.iter().map(|side| vec![side.state]).collect::<Vec<_>>());
             Ok((Head::Join(Box::new(join_node(join, sides)?)), None))
         })
     }
@@ -376,7 +405,7 @@ fn join_node(join: &JoinOp, sides: Vec<JoinSide>) -> Result<JoinNode> {
     Ok(JoinNode { kind: join.kind, left, right, null_equal: join.null_equal, residual, output })
 }
 
-fn dispatch(hash: &[usize]) -> Dispatch {
+pub(crate) fn dispatch(hash: &[usize]) -> Dispatch {
     if hash.is_empty() { Dispatch::Single } else { Dispatch::Hash(hash.to_vec()) }
 }
 
@@ -411,7 +440,8 @@ pub(crate) fn view_job(tree: StreamPlan, names: &[String], relation: &Relation) 
         *field = field.clone().with_name(name);
     }
     let mut builder = Builder::new(relation);
-    let mut open = builder.open(&tree)?;
+    let mut open = builder.open_tree(&tree)?;
+    let watermarked = builder.publish_watermarks(&mut open, &tree, visible);
     let mut fields = tree.schema.clone();
     if multiset {
         fields.push(Field::new("_weight", DataType::Int64, false));
@@ -429,7 +459,7 @@ pub(crate) fn view_job(tree: StreamPlan, names: &[String], relation: &Relation) 
         .collect();
     let append_only = tree.append_only;
     let key = if multiset { Vec::new() } else { ordered };
-    Ok(Job { graph: builder.finish(Some(output)), columns, key, append_only, tree })
+    Ok(Job { graph: builder.finish(Some(output)), columns, key, append_only, watermarked, tree })
 }
 
 /// A name for a hidden column that no other one has.

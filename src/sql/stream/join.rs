@@ -3,6 +3,7 @@
 use super::aggregate::{Calls, agg_plan};
 use super::lower::{Lower, check, expression, plain_column, project_plan};
 use super::plan::{Dist, JoinOp, Op, StreamPlan, column_expr};
+use super::time::filter::{clock_filter, has_now};
 use arrow::datatypes::{DataType, Field};
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, DFSchema, JoinType, NullEquality};
@@ -16,7 +17,7 @@ use eddyline_types::{Error, Result};
 use std::sync::Arc;
 
 /// One input with its key columns at known positions.
-pub(super) struct Side {
+pub(crate) struct Side {
     pub plan: StreamPlan,
     pub keys: Vec<usize>,
     /// Columns of the logical plan.
@@ -25,6 +26,15 @@ pub(super) struct Side {
 
 impl Lower<'_> {
     pub(super) fn join(&mut self, join: &Join, need_key: bool) -> Result<StreamPlan> {
+        if join.join_type == JoinType::Inner && join.filter.as_ref().is_some_and(has_now) {
+            let (timed, plain): (Vec<_>, Vec<_>) = join.filter.clone().into_iter().flat_map(split_conjunction_owned).partition(has_now);
+            let filter = conjunction(plain).map(eddyline_expr::guard::guarded).transpose().map_err(from_datafusion)?;
+            let joined = self.join(&Join { filter, ..join.clone() }, true)?;
+            return timed.iter().try_fold(joined, |input, condition| clock_filter(input, &join.schema, condition, None));
+        }
+        if let Some(temporal) = self.temporal_join(join, need_key)? {
+            return Ok(temporal);
+        }
         // What is left of a side with one row whose columns nobody reads.
         let is_nothing = |p: &LogicalPlan| matches!(p, LogicalPlan::EmptyRelation(e) if e.produce_one_row && e.schema.fields().is_empty());
         if join.on.is_empty() && join.filter.is_none() {
@@ -152,7 +162,7 @@ fn one_sided_conditions_below(join: &Join, kind: JoinKind) -> Result<Join> {
 }
 
 /// Both sides of an equality in one type: equal values must be equal bytes, or they would not meet on one shard.
-fn same_type(l: Logical, lt: &DataType, r: Logical, rt: &DataType) -> Result<(Logical, Logical)> {
+pub(crate) fn same_type(l: Logical, lt: &DataType, r: Logical, rt: &DataType) -> Result<(Logical, Logical)> {
     if lt == rt {
         return Ok((l, r));
     }
@@ -163,7 +173,7 @@ fn same_type(l: Logical, lt: &DataType, r: Logical, rt: &DataType) -> Result<(Lo
 }
 
 /// Brings the key expressions of a side to columns.
-pub(super) fn side(plan: StreamPlan, schema: &DFSchema, keys: &[Logical]) -> Result<Side> {
+pub(crate) fn side(plan: StreamPlan, schema: &DFSchema, keys: &[Logical]) -> Result<Side> {
     let visible = schema.fields().len();
     let plain: Vec<Option<usize>> = keys.iter().map(|k| plain_column(k, schema)).collect();
     if let Some(keys) = plain.iter().copied().collect::<Option<Vec<usize>>>() {

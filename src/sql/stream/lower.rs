@@ -4,24 +4,36 @@ use super::aggregate::{Calls, agg_plan};
 use super::ordered::without_rank;
 use super::plan::{Call, Dist, Op, StreamPlan, column_expr};
 use super::table::source_plan;
+use super::time::filter::{clock_filter, has_now};
+use super::time::inputs::with_watermarks;
+use super::time::temporal;
 use crate::encode::encode_expr;
 use arrow::datatypes::{DataType, Field};
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{DFSchema, ScalarValue};
 use datafusion::datasource::cte_worktable::CteWorkTable;
 use datafusion::datasource::source_as_provider;
-use datafusion::logical_expr::{self, Expr as Logical, LogicalPlan, Projection, TableScan, Volatility};
+use datafusion::logical_expr::utils::{conjunction, split_conjunction_owned};
+use datafusion::logical_expr::{self, Expr as Logical, Filter, LogicalPlan, Projection, TableScan, Volatility};
 use eddyline_expr::bound::RelationSource;
 use eddyline_expr::errors::from_datafusion;
+use eddyline_expr::guard::guarded;
+use eddyline_expr::processing_time::PROCTIME;
 use eddyline_expr::walk::Walk;
 use eddyline_protocol::plan::{AggFunction, Expr, UnnestNode};
 use eddyline_protocol::{Catalog, RelationKind};
-use eddyline_types::{Error, Result};
+use eddyline_types::{Error, ObjectId, Result};
 
 /// Lowers one query.
 pub(crate) struct Lower<'a> {
     pub catalog: &'a Catalog,
     pub notices: &'a mut Vec<String>,
+    /// EMIT ON WINDOW CLOSE.
+    pub closes: bool,
+    /// Watermarks numbered so far.
+    pub origins: u32,
+    /// The tables and indexes that temporal joins read.
+    pub lookups: Vec<ObjectId>,
 }
 
 impl Lower<'_> {
@@ -33,6 +45,19 @@ impl Lower<'_> {
             LogicalPlan::Filter(filter) if matches!(filter.predicate, Logical::Literal(ScalarValue::Boolean(Some(true)), _)) => {
                 self.lower(&filter.input, need_key)
             }
+            LogicalPlan::Filter(filter) if has_now(&filter.predicate) => {
+                // What does not move may be a rank's limit.
+                let (timed, plain): (Vec<_>, Vec<_>) = split_conjunction_owned(filter.predicate.clone()).into_iter().partition(has_now);
+                let below = match conjunction(plain) {
+                    Some(plain) => LogicalPlan::Filter(
+                        guarded(plain).and_then(|plain| Filter::try_new(plain, filter.input.clone())).map_err(from_datafusion)?,
+                    ),
+                    None => filter.input.as_ref().clone(),
+                };
+                timed
+                    .iter()
+                    .try_fold(self.lower(&below, true)?, |input, condition| clock_filter(input, filter.input.schema(), condition, None))
+            }
             LogicalPlan::Filter(filter) => {
                 if let Some(ranked) = self.ranked(filter, need_key)? {
                     return Ok(ranked);
@@ -42,8 +67,8 @@ impl Lower<'_> {
                 Ok(filter_plan(input, predicate))
             }
             LogicalPlan::Projection(projection) => self.project(projection, need_key),
-            LogicalPlan::Aggregate(aggregate) => self.aggregate(aggregate),
-            LogicalPlan::Join(join) => self.join(join, need_key),
+            LogicalPlan::Aggregate(aggregate) => self.aggregate(aggregate).and_then(|plan| self.closed(plan)),
+            LogicalPlan::Join(join) => self.join(join, need_key).and_then(|plan| self.closed(plan)),
             LogicalPlan::RecursiveQuery(query) => self.recursion(query),
             LogicalPlan::Union(union) => {
                 let width = union.schema.fields().len();
@@ -57,8 +82,8 @@ impl Lower<'_> {
             LogicalPlan::EmptyRelation(e) => Ok(nothing(e.schema.fields().iter().map(|f| f.as_ref().clone()).collect())),
             LogicalPlan::Values(values) => constant_rows(values),
             LogicalPlan::Unnest(unnest) => self.unnest(unnest, need_key),
-            LogicalPlan::Limit(limit) => self.limit(limit, need_key),
-            LogicalPlan::Window(window) => self.window(window, need_key),
+            LogicalPlan::Limit(limit) => self.limit(limit, need_key).and_then(|plan| self.closed(plan)),
+            LogicalPlan::Window(window) => self.window(window, need_key).and_then(|plan| self.closed(plan)),
             LogicalPlan::Sort(sort) if sort.fetch.is_none() => {
                 self.notices.push("ORDER BY in a view has no effect: order the SELECT that reads it".to_string());
                 self.lower(&sort.input, need_key)
@@ -82,12 +107,16 @@ impl Lower<'_> {
             .get(&source.relation)
             .ok_or_else(|| Error::internal(format!("relation {} is not in the catalog", source.relation)))?
             .clone();
+        if source.is_lookup {
+            return Err(temporal::misplaced());
+        }
         if !scan.filters.is_empty() || scan.fetch.is_some() {
             return Err(Error::internal("a scan took a filter"));
         }
         let wanted: Vec<usize> = scan.projection.clone().unwrap_or_else(|| (0..relation.columns.len()).collect());
         if relation.kind == RelationKind::Source {
-            let source = source_plan(&relation, need_key)?;
+            let all: Vec<usize> = (0..relation.columns.len()).collect();
+            let source = with_watermarks(source_plan(&relation, need_key)?, &relation, &all, &mut self.origins);
             let mut columns = wanted;
             columns.extend(source.key.iter().flatten().copied());
             return Ok(source.select(columns));
@@ -109,11 +138,17 @@ impl Lower<'_> {
         let schema: Vec<Field> =
             columns.iter().map(|c| &relation.columns[*c]).map(|c| Field::new(&c.name, c.data_type.clone(), c.nullable)).collect();
         let append_only = relation.append_only;
-        Ok(StreamPlan { op: Op::Backfill { relation, columns }, inputs: Vec::new(), schema, key, append_only, dist })
+        let op = Op::Backfill { relation: relation.clone(), columns: columns.clone() };
+        Ok(with_watermarks(StreamPlan { op, inputs: Vec::new(), schema, key, append_only, dist }, &relation, &columns, &mut self.origins))
     }
 
     fn project(&mut self, projection: &Projection, need_key: bool) -> Result<StreamPlan> {
-        let mut input = self.lower(&projection.input, need_key)?;
+        let reads_only = |schema: &DFSchema| projection.expr.iter().flat_map(|e| e.column_refs()).all(|c| schema.has_column(c));
+        let filtered = match projection.input.as_ref() {
+            LogicalPlan::Join(join) if reads_only(join.left.schema()) => self.subquery_filter(join)?,
+            _ => None,
+        };
+        let mut input = filtered.map_or_else(|| self.lower(&projection.input, need_key), Ok)?;
         let schema = projection.input.schema();
         let read: Vec<usize> =
             projection.expr.iter().flat_map(|e| e.column_refs()).filter_map(|c| schema.index_of_column(c).ok()).collect();
@@ -237,14 +272,7 @@ pub(crate) fn project_plan(
 }
 
 pub(crate) fn filter_plan(input: StreamPlan, predicate: Expr) -> StreamPlan {
-    StreamPlan {
-        op: Op::Filter { predicate },
-        schema: input.schema.clone(),
-        key: input.key.clone(),
-        append_only: input.append_only,
-        dist: input.dist.clone(),
-        inputs: vec![input],
-    }
+    input.above(Op::Filter { predicate })
 }
 
 /// The position of the column that an expression is.
@@ -264,14 +292,26 @@ pub(crate) fn expression(expr: &Logical, schema: &DFSchema) -> Result<Expr> {
 
 /// Refuses what has no meaning in a view that is kept up to date.
 pub(crate) fn check(expr: &Logical) -> Result<()> {
+    check_except(expr, "")
+}
+
+/// The same for a generated column, which is computed once and may take the time.
+pub(crate) fn check_generated(expr: &Logical) -> Result<()> {
+    check_except(expr, PROCTIME)
+}
+
+fn check_except(expr: &Logical, allowed: &str) -> Result<()> {
     let mut found = None;
     expr.for_each(|e| {
         found = match e {
-            Logical::ScalarFunction(f) => {
+            Logical::ScalarFunction(f) if f.func.name() != allowed => {
                 let name = f.func.name();
                 let of_time = matches!(name, "now" | "current_date" | "current_time" | "current_timestamp");
                 if of_time {
-                    Some(refused(&format!("{name}()"), "Compare with now() when you select from the view."))
+                    let instead = "A view can compare a column with it in WHERE or HAVING, as in ts > now() - INTERVAL '1 hour'.";
+                    Some(refused(&format!("{name}() in this place"), instead))
+                } else if name == PROCTIME {
+                    Some(refused("proctime()", "Give the source or table a generated column: seen_at timestamptz AS proctime()."))
                 } else if f.func.signature().volatility == Volatility::Volatile {
                     Some(refused(&format!("the volatile function {name}()"), "Compute it when you select from the view."))
                 } else {

@@ -2,7 +2,7 @@
 //!
 //! Reading order: [`optimize`] (DataFusion's rules that we want), [`plan`] (our operators as a tree, with keys and distribution),
 //! [`lower`], [`aggregate`], [`ordered`], [`join`] and [`recursion`] (from logical plans to that tree), [`fragment`] (from the tree to fragments, edges and state
-//! tables), [`table`] (the job of a base table), [`sink`] (that of a sink), [`explain`].
+//! tables), [`table`] (the job of a base table), [`sink`] (that of a sink), [`time`] (watermarks and what uses them), [`explain`].
 //!
 //! Invariant of the tree: a node's columns begin with those of the logical plan that it stands for, in order; hidden key columns follow.
 
@@ -17,6 +17,7 @@ pub(crate) mod plan;
 pub(crate) mod recursion;
 pub(crate) mod sink;
 pub(crate) mod table;
+pub(crate) mod time;
 
 use crate::bind::{Binder, Planned};
 use datafusion::logical_expr::LogicalPlan;
@@ -37,6 +38,8 @@ pub(crate) struct StreamJob {
     /// Key of the materialised table; empty: rows may repeat.
     pub key: Vec<usize>,
     pub append_only: bool,
+    /// Columns that have a watermark.
+    pub watermarked: Vec<usize>,
     pub notices: Vec<String>,
     /// For EXPLAIN.
     pub logical: LogicalPlan,
@@ -53,16 +56,23 @@ pub(crate) fn plan_query(binder: &Binder<'_>, planned: Planned, relation: &Relat
         _ => None,
     };
     let need_key = target.as_ref().is_none_or(|t| t.needs_key());
+    let closes = binder.parsed.tree.emits_on_close();
     let mut lower = |plan: LogicalPlan| {
         let logical = optimize::optimize(plan).map_err(|e| binder.failure(e))?;
         notices.clear();
-        let tree = lower::Lower { catalog: binder.context.catalog, notices: &mut notices }.lower(&logical, need_key)?;
+        let mut lower = lower::Lower { catalog: binder.context.catalog, notices: &mut notices, closes, origins: 0, lookups: Vec::new() };
+        let mut tree = lower.lower(&logical, need_key).and_then(|tree| lower.closed(tree))?;
+        binder.reads.borrow_mut().extend(lower.lookups);
+        time::inputs::group_inputs(&mut tree);
         if tree.schema.len() < names.len() {
             return Err(Error::internal("the stream plan lost columns"));
         }
         Ok((logical, tree))
     };
     let (mut logical, mut tree) = lower(planned.plan.clone())?;
+    if closes {
+        time::filter::check_closed(&tree)?;
+    }
     let job = match target {
         None => fragment::view_job(tree, &names, relation)?,
         Some(target) => {
@@ -72,9 +82,9 @@ pub(crate) fn plan_query(binder: &Binder<'_>, planned: Planned, relation: &Relat
             target.job(&tree, relation)?
         }
     };
-    let fragment::Job { graph, columns, key, append_only, tree } = job;
+    let fragment::Job { graph, columns, key, append_only, watermarked, tree } = job;
     if columns.len() > 1600 {
         return Err(Error::user(SqlState::LIMIT_EXCEEDED, "views can have at most 1600 columns"));
     }
-    Ok(StreamJob { graph, columns, key, append_only, notices, logical, tree })
+    Ok(StreamJob { graph, columns, key, append_only, watermarked, notices, logical, tree })
 }

@@ -6,7 +6,7 @@ use datafusion::error::DataFusionError;
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::logical_expr::registry::FunctionRegistry;
 use datafusion::optimizer::{Optimizer, OptimizerConfig};
-use eddyline_expr::guard::guard_plan;
+use eddyline_expr::guard::guard_plan_except;
 use eddyline_expr::registry;
 use std::sync::Arc;
 
@@ -28,7 +28,7 @@ pub(crate) fn optimize(plan: LogicalPlan) -> Result<LogicalPlan, DataFusionError
     let config = StreamConfig { aliases: Arc::new(AliasGenerator::new()), options: registry::session_state().config_options().clone() };
     // Gives window frames and the limits of decorrelated subqueries their types, as the batch engine does.
     let plan = datafusion::optimizer::Analyzer::new().execute_and_check(plan, &config.options, |_, _| {})?;
-    guard_plan(Optimizer::with_rules(rules).optimize(plan, &config, |_, _| {})?)
+    guard_plan_except(Optimizer::with_rules(rules).optimize(plan, &config, |_, _| {})?, super::time::filter::has_now)
 }
 
 struct StreamConfig {

@@ -3,17 +3,19 @@
 //! `row_number() OVER (...) <= n` (and rank, dense_rank) keeps the first rows only and is the operator that LIMIT is, with partitions.
 
 use super::join::{Side, side};
-use super::lower::{Lower, expression, filter_plan, refused};
+use super::lower::{Lower, expression, filter_plan, plain_column, refused};
 use super::plan::{Dist, Op, StreamPlan};
+use super::time::bounds::{time_column, watermarks};
+use super::time::frames::FrameReach;
 use crate::unnest::below_projection;
 use arrow::datatypes::Field;
 use datafusion::common::{Column, DFSchema, ScalarValue};
 use datafusion::logical_expr::expr::{Sort as SortExpr, WindowFunction, WindowFunctionParams};
 use datafusion::logical_expr::utils::{conjunction, split_conjunction_owned};
-use datafusion::logical_expr::{BinaryExpr, Expr as Logical, Filter, Limit, LogicalPlan, Operator, Window};
-use eddyline_expr::casts;
-use eddyline_expr::encode::{column_name, encode_positional, positional};
+use datafusion::logical_expr::{BinaryExpr, Expr as Logical, Filter, Limit, LogicalPlan, Operator, Window, lit};
+use eddyline_expr::encode::{column_name, encode_positional, positional, positional_schema};
 use eddyline_expr::errors::from_datafusion;
+use eddyline_expr::{casts, registry, time_frames};
 use eddyline_protocol::plan::{Expr, Rank};
 use eddyline_protocol::table::KeyColumn;
 use eddyline_types::{Error, Result, SqlState};
@@ -39,6 +41,22 @@ pub(crate) struct TopOp {
     pub limit: Option<u64>,
     /// The rank is a column.
     pub numbered: bool,
+}
+
+/// ASOF JOIN over the union of its sides.
+#[derive(Clone, Debug)]
+pub(crate) struct AsOfOp {
+    /// Ordered by side, time, and what decides among equal times.
+    pub rows: Order,
+    pub is_inclusive: bool,
+    pub values: Vec<usize>,
+}
+
+impl AsOfOp {
+    /// The time, if matches are in the past.
+    pub(crate) fn time_column(&self) -> Option<usize> {
+        Some(&self.rows.order[1]).filter(|time| !time.descending).map(|time| time.column)
+    }
 }
 
 /// An input that is placed and ordered; its columns begin with those of the logical plan.
@@ -126,7 +144,7 @@ impl Lower<'_> {
         let input = self.lower(&window.input, true)?;
         let Placed { plan, rows } = self.place(input, window.input.schema(), &params.partition_by, &params.order_by)?;
         let field = schema.field(visible).as_ref().clone();
-        let top = top_plan(plan, visible, TopOp { rows, rank, offset, limit, numbered: true }, Some(field), need_key);
+        let top = self.closed(top_plan(plan, visible, TopOp { rows, rank, offset, limit, numbered: true }, Some(field), need_key))?;
         Ok(Some(match conjunction(rest) {
             Some(predicate) => filter_plan(top, expression(&predicate, schema)?),
             None => top,
@@ -138,6 +156,9 @@ impl Lower<'_> {
         let schema = window.input.schema();
         let visible = schema.fields().len();
         let calls = window.window_expr.iter().map(params_of).collect::<Result<Vec<_>>>()?;
+        if matches!(window.window_expr.first().map(unalias), Some(Logical::WindowFunction(call)) if call.fun.name() == time_frames::AS_OF) {
+            return self.as_of(window, &calls);
+        }
         // What is computed for a call is a column: a row that fails is NULL and spoils no other one.
         let inputs = calls.iter().flat_map(|c| c.args.iter().chain(c.filter.as_deref()));
         let inputs: Vec<Logical> = inputs.filter(|e| !matches!(e, Logical::Literal(..))).cloned().collect();
@@ -153,13 +174,14 @@ impl Lower<'_> {
             }
             let params = calls[first];
             let placed = self.place(plan, schema, &params.partition_by, &params.order_by)?;
-            let (mut fields, mut functions) = (placed.plan.schema.clone(), Vec::new());
+            let (mut fields, mut functions, mut written) = (placed.plan.schema.clone(), Vec::new(), Vec::new());
             for (i, call) in window.window_expr.iter().enumerate().skip(first) {
                 let other = calls[i];
                 if places[i].is_some() || other.partition_by != params.partition_by || other.order_by != params.order_by {
                     continue;
                 }
                 places[i] = Some(fields.len());
+                written.push((fields.len(), unalias(call).clone()));
                 let field = window.schema.field(visible + i).as_ref().clone().with_nullable(true);
                 let mut encoded = call.clone().unalias();
                 if let Logical::WindowFunction(function) = &mut encoded {
@@ -175,13 +197,55 @@ impl Lower<'_> {
                 functions.push(Expr { bytes, text, data_type: field.data_type().clone(), nullable: true });
                 fields.push(field);
             }
-            let (key, dist) = (placed.plan.key.clone(), placed.plan.dist.clone());
-            let op = Op::Window { rows: placed.rows, functions };
-            plan = StreamPlan { op, schema: fields, key, append_only: false, dist, inputs: vec![placed.plan] };
+            plan = self.window_plan(placed, functions, fields, FrameReach::of(&written, schema))?;
         }
         let mut columns: Vec<usize> = (0..visible).chain(places.into_iter().flatten()).collect();
         with_key(&plan, &mut columns, need_key);
         Ok(plan.select(columns))
+    }
+
+    /// With EMIT ON WINDOW CLOSE, a row that looks `n` rows ahead is final when the watermark has passed the last of them. One more call gives that time.
+    fn window_plan(
+        &self,
+        Placed { mut plan, rows }: Placed,
+        mut functions: Vec<Expr>,
+        mut schema: Vec<Field>,
+        mut reach: FrameReach,
+    ) -> Result<StreamPlan> {
+        if let Some(ahead) = reach.ahead.filter(|ahead| self.closes && ahead.rows > 0 && ahead.time == 0)
+            && let Some(time) = time_column(&rows, &plan).filter(|time| watermarks(&plan)[*time].is_some())
+        {
+            let (column, data_type) = (Logical::Column(Column::new_unqualified(column_name(time))), plan.schema[time].data_type().clone());
+            let never = [i64::MAX, i32::MAX.into(), i16::MAX.into()].into_iter().find_map(|largest| {
+                ScalarValue::try_from_array(&time_frames::times(&vec![largest].into(), &data_type).ok()?, 0)
+                    .ok()
+                    .filter(|value| !value.is_null())
+            });
+            let (lead, never) = registry::window("lead").zip(never).ok_or_else(|| Error::internal("lead() of a time cannot be planned"))?;
+            let call = WindowFunction::new(lead, vec![column.clone(), lit(ahead.rows as i64), lit(never)]).into();
+            reach.finality.push((schema.len(), 0));
+            schema.push(Field::new("_final_at", data_type.clone(), true));
+            functions.push(Expr { bytes: encode_positional(&call)?, text: "_final_at".into(), data_type, nullable: true });
+            let known = expression(&column.is_not_null(), &positional_schema(&plan.arrow_schema())?)?;
+            plan = filter_plan(plan, known);
+        }
+        Ok(StreamPlan { schema, append_only: false, ..plan.above(Op::Window { rows, functions, reach }) })
+    }
+
+    /// The calls of `eddy_asof` that the binder made of one join. Its right rows, which the filter above drops, are not emitted.
+    fn as_of(&mut self, window: &Window, calls: &[&WindowFunctionParams]) -> Result<StreamPlan> {
+        let (schema, malformed) = (window.input.schema(), || Error::internal("malformed ASOF JOIN"));
+        let [time, side, ties @ ..] = &calls[0].order_by[..] else { return Err(malformed()) };
+        let order = [&[side.expr.clone().sort(true, false), time.clone()], ties].concat();
+        let input = self.lower(&window.input, false)?;
+        let Placed { plan, rows } = self.place(input, schema, &calls[0].partition_by, &order)?;
+        let values = calls.iter().map(|call| plain_column(&call.args[0], schema)).collect::<Option<Vec<_>>>().ok_or_else(malformed)?;
+        let (visible, width) = (schema.fields().len(), plan.schema.len());
+        let matched = window.schema.fields()[visible..].iter().map(|field| field.as_ref().clone().with_nullable(true));
+        let schema: Vec<Field> = plan.schema.iter().cloned().chain(matched).collect();
+        let columns = (0..visible).chain(width..schema.len()).collect();
+        Ok(StreamPlan { schema, append_only: false, ..plan.above(Op::AsOf(AsOfOp { rows, is_inclusive: side.asc, values })) }
+            .select(columns))
     }
 }
 

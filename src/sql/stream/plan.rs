@@ -1,7 +1,11 @@
 //! Our operators as a tree, before it is cut into fragments.
 
-use super::ordered::{Order, TopOp};
+use super::ordered::{AsOfOp, Order, TopOp};
 use super::recursion::Step;
+use super::time::filter::FilterOp;
+use super::time::frames::FrameReach;
+use super::time::inputs::InputWatermarks;
+use super::time::temporal::TemporalOp;
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use datafusion::logical_expr::Expr as Logical;
 use eddyline_expr::encode::{column_name, encode_positional};
@@ -78,8 +82,16 @@ pub(crate) enum Op {
     Window {
         rows: Order,
         functions: Vec<Expr>,
+        reach: FrameReach,
     },
     Join(Box<JoinOp>),
+    /// The left rows of the input, each with columns of its match.
+    AsOf(AsOfOp),
+    TemporalJoin(Box<TemporalOp>),
+    /// The input has watermarks from here on.
+    Watermarks(Box<InputWatermarks>),
+    /// The rows of the first input that pass a moving bound.
+    DynamicFilter(Box<FilterOp>),
     /// What the recursive term of a recursion reads: the result.
     Recursive {
         name: String,
@@ -160,6 +172,18 @@ impl StreamPlan {
             }
         };
         StreamPlan { op, inputs, schema, key, append_only, dist }
+    }
+
+    /// An operator over this plan that changes nothing that is known of its rows.
+    pub(crate) fn above(self, op: Op) -> StreamPlan {
+        StreamPlan {
+            op,
+            schema: self.schema.clone(),
+            key: self.key.clone(),
+            append_only: self.append_only,
+            dist: self.dist.clone(),
+            inputs: vec![self],
+        }
     }
 
     /// The same rows on the shards that the hash of `columns` says; none: on one shard.

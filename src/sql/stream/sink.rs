@@ -97,11 +97,18 @@ impl<'a> Target<'a> {
         let append_only = tree.append_only;
         if self.is_blackhole() {
             let tree = tree.clone().select((0..self.visible).collect());
-            let mut open = builder.open(&tree)?;
+            let mut open = builder.open_tree(&tree)?;
             let node = SinkNode { relation: NEW_RELATION, spec: self.spec.clone(), key: Vec::new(), log: None };
             builder.push(&mut open, NodeKind::Sink(Box::new(node)), tree.arrow_schema());
             builder.close(open);
-            return Ok(Job { graph: builder.finish(None), columns: Vec::new(), key: Vec::new(), append_only, tree });
+            return Ok(Job {
+                graph: builder.finish(None),
+                columns: Vec::new(),
+                key: Vec::new(),
+                append_only,
+                watermarked: Vec::new(),
+                tree,
+            });
         }
         let mode = match (self.spec.format.as_str(), append_only) {
             _ if self.inserts(tree) => SinkMode::Appends,
@@ -127,7 +134,7 @@ impl<'a> Target<'a> {
             tree = tree.exchange(Vec::new());
         }
         tree.schema.iter_mut().zip(self.names).for_each(|(field, name)| field.set_name(name));
-        let mut open = builder.open(&tree)?;
+        let mut open = builder.open_tree(&tree)?;
         let changes = SinkLog::change_fields(&Schema::new(tree.schema.clone()));
         let log = SinkLog {
             changes: builder.table("log", changes, vec![0], 0),
@@ -139,6 +146,6 @@ impl<'a> Target<'a> {
         let node = SinkNode { relation: NEW_RELATION, spec: self.spec.clone(), key, log: Some(log) };
         builder.push(&mut open, NodeKind::Sink(Box::new(node)), tree.arrow_schema());
         builder.close(open);
-        Ok(Job { graph: builder.finish(None), columns: Vec::new(), key: Vec::new(), append_only, tree })
+        Ok(Job { graph: builder.finish(None), columns: Vec::new(), key: Vec::new(), append_only, watermarked: Vec::new(), tree })
     }
 }

@@ -3,6 +3,7 @@
 use super::fragment::{Builder, view_job};
 use super::lower::project_plan;
 use super::plan::{Dist, Op, StreamPlan, column_expr};
+use super::time::inputs::retention;
 use super::{MAIN_TABLE, lower};
 use crate::bind::{Binder, parse_stored_expr};
 use crate::encode::encode_expr;
@@ -12,7 +13,7 @@ use datafusion::common::DFSchema;
 use datafusion::logical_expr::Expr as Logical;
 use eddyline_expr::errors::from_datafusion;
 use eddyline_protocol::catalog::DEFAULT_SCHEMA;
-use eddyline_protocol::plan::{MaterializeMode, MaterializeNode, Parallelism};
+use eddyline_protocol::plan::{LateColumn, MaterializeMode, MaterializeNode, Parallelism};
 use eddyline_protocol::role::ROOT;
 use eddyline_protocol::{Catalog, ColumnDef, FragmentGraph, Head, NodeKind, Relation};
 use eddyline_types::{Error, Result, SqlState};
@@ -25,7 +26,7 @@ pub(crate) fn check_generated(binder: &Binder<'_>, relation: &Relation) -> Resul
     for column in &relation.columns {
         let Some(text) = &column.generated else { continue };
         let expr = binder.standalone(&parse_stored_expr(text)?, &base, Some(column))?;
-        lower::check(&expr)?;
+        lower::check_generated(&expr)?;
         for used in expr.column_refs() {
             let refers = relation.columns.iter().find(|c| c.name == used.name).is_some_and(|c| c.generated.is_some());
             if refers {
@@ -63,7 +64,7 @@ pub(crate) fn source_plan(relation: &Arc<Relation>, need_key: bool) -> Result<St
     let base = DFSchema::try_from(source.arrow_schema().as_ref().clone()).map_err(from_datafusion)?;
     let catalog = Catalog::default();
     let (mut exprs, mut plain, mut fields) = (Vec::new(), Vec::new(), Vec::new());
-    for column in relation.columns.iter().filter(|c| !c.hidden || (need_key && c.is_row_id())) {
+    for column in relation.columns.iter().filter(|c| !c.hidden || c.generated.is_some() || (need_key && c.is_row_id())) {
         let field = Field::new(&column.name, column.data_type.clone(), column.nullable);
         match &column.generated {
             None => {
@@ -95,6 +96,17 @@ pub fn column_default(catalog: &Catalog, column: &ColumnDef) -> Result<eddyline_
 
 /// A stored expression, planned without a session.
 fn stored_expr(text: &str, schema: &DFSchema, column: &ColumnDef, catalog: &Catalog, streaming: bool) -> Result<Logical> {
+    standalone(&parse_stored_expr(text)?, schema, column, catalog, streaming)
+}
+
+/// The same for one that is parsed.
+pub(crate) fn standalone(
+    expr: &sqlparser::ast::Expr,
+    schema: &DFSchema,
+    column: &ColumnDef,
+    catalog: &Catalog,
+    streaming: bool,
+) -> Result<Logical> {
     let parsed = crate::parse::parse("SELECT 1")?.pop().ok_or_else(|| Error::internal("an empty query"))?;
     let settings = BTreeMap::new();
     let context = crate::statement::BindContext {
@@ -106,7 +118,7 @@ fn stored_expr(text: &str, schema: &DFSchema, column: &ColumnDef, catalog: &Cata
         settings: &settings,
         system: &NoSystemTables,
     };
-    Binder::new(&parsed, &context, &[], streaming).standalone(&parse_stored_expr(text)?, schema, Some(column))
+    Binder::new(&parsed, &context, &[], streaming).standalone(expr, schema, Some(column))
 }
 
 /// The job of a table: what INSERT sends and what its connector reads, spread by the key, into the table.
@@ -121,13 +133,22 @@ pub(crate) fn plan_table(_binder: &Binder<'_>, relation: &Relation) -> Result<Fr
     if has_row_id {
         builder.push(&mut dml, NodeKind::RowId, stored.clone());
     }
+    // At a job's output, the origin of a watermark is its column.
+    let watermark = relation.time.watermark.as_ref().map(|def| (def, def.column as u32));
+    watermark.map_or(Ok(()), |(def, origin)| builder.push_watermark(&mut dml, relation, def, origin))?;
     let mut feeds = vec![builder.close(dml)];
     if relation.spec.as_ref().is_some_and(|s| !s.is_pushed()) {
         let source = source_plan(&Arc::new(relation.clone()), has_row_id)?;
-        let open = builder.open(&source)?;
+        let mut open = builder.open(&source)?;
+        watermark.map_or(Ok(()), |(def, origin)| builder.push_watermark(&mut open, relation, def, origin))?;
         feeds.push(builder.close(open));
     }
     let mut open = builder.receive(&feeds, stored.clone(), relation.key.clone())?;
+    if let Some((def, origin)) = watermark {
+        let column = LateColumn { column: def.column, position: def.column, origin, follows: Vec::new() };
+        builder.push_late_rows(&mut open, relation, vec![column], None)?;
+    }
+    builder.expiries.extend(retention(relation));
     builder.push_table(MAIN_TABLE, relation.name.clone(), stored.clone(), relation.key.clone(), relation.key.len());
     // Rows that are only ever added, each with an id of its own, cannot meet an older one.
     let mode = if relation.append_only && has_row_id { MaterializeMode::Keyed } else { MaterializeMode::Overwrite };
@@ -145,5 +166,6 @@ pub(crate) fn plan_index(index: &Relation, table: &Arc<Relation>, columns: &[usi
     let names: Vec<String> = table.columns.iter().map(|c| c.name.clone()).collect();
     let op = Op::Backfill { relation: table.clone(), columns: all };
     let rows = StreamPlan { op, inputs: Vec::new(), schema, key: Some(key), append_only: table.append_only, dist: Dist::Any };
-    Ok(view_job(rows.exchange(vec![columns[0]]), &names, index)?.graph)
+    let graph = view_job(rows.exchange(vec![columns[0]]), &names, index)?.graph;
+    Ok(FragmentGraph { expiries: retention(table).into_iter().collect(), ..graph })
 }

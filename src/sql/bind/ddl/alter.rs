@@ -214,6 +214,12 @@ impl Altering<'_, '_> {
             return Err(Error::unsupported(format!("column \"{}\" is in the primary key and cannot be dropped", column.name))
                 .with_hint("Create a table without it, and INSERT INTO ... SELECT."));
         }
+        if self.new.watermarked_columns().contains(&position) {
+            return Err(Error::user(
+                SqlState::DEPENDENT_OBJECTS,
+                format!("column \"{}\" has the table's watermark and cannot be dropped", column.name),
+            ));
+        }
         self.no_connector("dropping")?;
         if self.new.columns.iter().filter(|c| !c.hidden).count() == 1 {
             return Err(Error::unsupported("the only column of a table cannot be dropped").with_hint("Drop the table."));

@@ -78,6 +78,7 @@ impl Binder<'_> {
             index: None,
             subscription: None,
             needs_migration: false,
+            time: Default::default(),
         }
     }
 
@@ -143,6 +144,8 @@ fn bind_source(binder: &Binder<'_>, tree: &CreateTree, mut relation: Relation) -
     if relation.columns.is_empty() {
         return Err(Error::user(SqlState::INVALID_TABLE_DEFINITION, format!("source \"{}\" needs columns", relation.name)));
     }
+    relation.append_only = true;
+    super::time::bind_time(binder, tree, &mut relation)?;
     relation.spec = Some(spec(binder, tree, &relation)?.ok_or_else(|| {
         Error::user(SqlState::INVALID_PARAMETER_VALUE, "a source needs a connector")
             .with_hint("Add WITH (connector = 'datagen' | 'nexmark' | 'file', ...), or use CREATE TABLE.")
@@ -152,7 +155,6 @@ fn bind_source(binder: &Binder<'_>, tree: &CreateTree, mut relation: Relation) -
             Error::user(SqlState::WRONG_OBJECT_TYPE, "a source keeps no rows, and webhooks come once").with_hint("Use CREATE TABLE.")
         );
     }
-    relation.append_only = true;
     super::user_types::check_enum_columns(binder, &relation)?;
     stream::table::check_generated(binder, &relation)?;
     Ok(created(relation, None, tree.if_not_exists, Vec::new()))
@@ -182,6 +184,7 @@ fn bind_table(binder: &Binder<'_>, tree: &CreateTree, mut relation: Relation) ->
         relation.columns[position].nullable = false;
         relation.key.push(position);
     }
+    super::time::bind_time(binder, tree, &mut relation)?;
     relation.spec = spec(binder, tree, &relation)?;
     if relation.key.is_empty() {
         let mut row_id = ColumnDef::new(ROW_ID, DataType::Int64);
@@ -285,6 +288,7 @@ pub(crate) fn bind_view(binder: &Binder<'_>, tree: &CreateViewTree) -> Result<Bo
         (column.length, column.declared) = (of.length, of.declared);
     }
     relation.key = stream.key;
+    relation.time.derived = stream.watermarked;
     relation.append_only = stream.append_only;
     relation.table = Some(stream::MAIN_TABLE);
     relation.depends_on = binder.depends_on();
@@ -416,7 +420,7 @@ fn spec(binder: &Binder<'_>, tree: &CreateTree, relation: &Relation) -> Result<O
         return Err(Error::user(SqlState::INVALID_TABLE_DEFINITION, message)
             .with_hint("Use CREATE TABLE name (..., PRIMARY KEY (column)) WITH (...)."));
     }
-    Ok(Some(ConnectorSpec { columns, key, ..spec }))
+    Ok(Some(ConnectorSpec { columns, key, has_watermark: relation.time.watermark.is_some(), ..spec }))
 }
 
 pub(crate) fn is_key_type(data_type: &DataType) -> bool {

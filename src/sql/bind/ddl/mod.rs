@@ -16,5 +16,6 @@ pub(super) mod sequences;
 mod sinks;
 pub(super) mod steps;
 pub(super) mod temporary;
+mod time;
 pub(super) mod user_types;
 mod zones;

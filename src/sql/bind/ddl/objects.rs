@@ -53,7 +53,12 @@ pub(crate) fn bind_object(binder: &Binder<'_>, tree: &ObjectTree) -> Result<Boun
         ObjectTree::DropBackup { name } => Ok(Bound::DropBackup { name: name.clone() }),
         ObjectTree::Node(order) => Ok(Bound::Node(*order)),
         ObjectTree::Configure { kind, name, changes } => configure(binder, *kind, name, changes),
-        ObjectTree::Replay { from, into, condition } => replay(binder, from, into.as_ref().unwrap_or(from), condition.as_deref()),
+        ObjectTree::Replay { is_late: true, from, into, condition } => {
+            super::time::replay_late_rows(binder, from, into.as_ref().unwrap_or(from), condition.as_deref())
+        }
+        ObjectTree::Replay { is_late: false, from, into, condition } => {
+            replay(binder, from, into.as_ref().unwrap_or(from), condition.as_deref())
+        }
     }
 }
 

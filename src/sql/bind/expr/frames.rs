@@ -3,7 +3,8 @@
 use super::coercion::folded as constant_folded;
 use super::{Typed, equality_key, sort_key};
 use crate::bind::names::folded;
-use crate::bind::query::QueryBinder;
+use crate::bind::query::time_windows::session_bound;
+use crate::bind::query::{QueryBinder, refuse};
 use crate::parse::marks;
 use arrow::datatypes::DataType;
 use datafusion::logical_expr::{Expr, SortExpr, WindowFrame, WindowFrameBound, WindowFrameUnits, lit};
@@ -39,6 +40,8 @@ pub(super) struct BoundWindow {
     pub bounds: [FrameBound; 2],
     /// The last word of the EXCLUDE clause.
     pub exclude: String,
+    /// SESSION WITH GAP: the call that tells the sessions of a partition apart, and its type.
+    pub session: Option<(Expr, DataType)>,
 }
 
 fn windowing_error(message: impl Into<String>) -> Error {
@@ -50,6 +53,16 @@ fn base_and_exclusion(spec: &WindowSpec) -> (String, String) {
     let name = spec.window_name.as_ref().map(folded).unwrap_or_default();
     let (base, exclude) = name.split_once(marks::EXCLUDE).unwrap_or((&name, "others"));
     (base.to_owned(), exclude.to_owned())
+}
+
+/// The ORDER BY of a specification, and the gap of its sessions, which the parser has appended to that.
+fn order_and_gap(spec: &WindowSpec) -> (&[ast::OrderByExpr], Option<&ast::Expr>) {
+    match spec.order_by.split_last() {
+        Some((ast::OrderByExpr { expr: ast::Expr::BinaryOp { left, right, .. }, .. }, order)) if matches!(left.as_ref(), ast::Expr::Identifier(name) if name.value == marks::SESSION_GAP) => {
+            (order, Some(right))
+        }
+        _ => (&spec.order_by, None),
+    }
 }
 
 impl BoundWindow {
@@ -144,17 +157,28 @@ impl QueryBinder<'_> {
         // A definition cannot use a named window, not even itself.
         let named = std::mem::take(&mut self.level().windows);
         let (bounds, exclude) = ([FrameBound::Unbounded, FrameBound::Current], base_and_exclusion(&spec).1);
-        let mut window = BoundWindow { partition: Vec::new(), order: Vec::new(), units: WindowFrameUnits::Range, bounds, exclude };
+        let mut window =
+            BoundWindow { partition: Vec::new(), order: Vec::new(), units: WindowFrameUnits::Range, bounds, exclude, session: None };
         for written in &spec.partition_by {
             let key = equality_key(self.expr(written).and_then(|value| self.typed(value))?);
             window.partition.extend((!window.partition.contains(&key)).then_some(key));
         }
-        for item in &spec.order_by {
+        let (order, gap) = order_and_gap(&spec);
+        for item in order {
             let value = self.expr(&item.expr).and_then(|value| self.typed(value))?;
             window.order.push((sort_key(value.clone(), item)?, value));
         }
         if let Some(frame) = &spec.window_frame {
             self.frame(frame, &mut window)?;
+        }
+        if let Some(gap) = gap {
+            let ([(key, time)], None) = (&window.order[..], &spec.window_frame) else {
+                return Err(windowing_error("SESSION WITH GAP requires exactly one ORDER BY column, and no other frame"));
+            };
+            refuse(&[(!key.asc, "SESSION WITH GAP in descending order")])?;
+            let (time, gap) = self.session_gap(time.clone(), gap)?;
+            window.session = Some((session_bound(&time, gap, &window.partition, true), time.ty));
+            (window.units, window.bounds) = (WindowFrameUnits::Rows, [FrameBound::Unbounded, FrameBound::Unbounded]);
         }
         self.level().windows = named;
         Ok(window)

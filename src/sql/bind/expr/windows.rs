@@ -13,7 +13,7 @@ use datafusion::logical_expr::expr::{NullTreatment, WindowFunction, WindowFuncti
 use datafusion::logical_expr::{Expr, LogicalPlan, WindowFrame, WindowFrameUnits, WindowFunctionDefinition, lit};
 use eddyline_expr::frames::{self, FrameCall};
 use eddyline_expr::functions::resolve::unknown;
-use eddyline_expr::registry;
+use eddyline_expr::{registry, time_frames};
 use eddyline_types::Result;
 use sqlparser::ast::WindowType;
 
@@ -45,7 +45,8 @@ impl QueryBinder<'_> {
         syntax.aggregate_part().filter(|part| *part != "*").map_or(Ok(()), |part| Err(not_an_aggregate(part, name)))?;
         let mut window = self.window(over)?;
         if !name.ends_with("_value") {
-            // Only these look at the frame.
+            // Only these look at the frame, and a session is one.
+            window.session = None;
             (window.units, window.bounds, window.exclude) =
                 (WindowFrameUnits::Range, [FrameBound::Unbounded, FrameBound::Current], "others".into());
         }
@@ -119,8 +120,11 @@ impl QueryBinder<'_> {
             };
             (fun, params.args) = (frames::function().into(), call.into_arguments());
         }
-        let call = Expr::from(WindowFunction { fun, params });
+        let mut call = Expr::from(WindowFunction { fun, params });
         self.level().check_calls(&call, "window function arguments")?;
+        if let (Some((session, ty)), Expr::WindowFunction(function)) = (window.session.clone(), &mut call) {
+            function.params.partition_by.push(self.hoist(self.levels.len() - 1, CallKind::Window, "session_end", session, ty)?.expr);
+        }
         self.hoist(self.levels.len() - 1, CallKind::Window, &name, call, ty)
     }
 
@@ -161,7 +165,8 @@ impl QueryBinder<'_> {
             if function.params.order_by.is_empty() && !is_total && !RANKS.contains(&name) {
                 function.params.order_by = self.rely_on(input_order);
             }
-            let keys = (function.params.partition_by.clone(), function.params.order_by.clone());
+            let gap = time_frames::session_of(&Expr::WindowFunction(function.clone())).map(|(_, gap)| gap);
+            let keys = (function.params.partition_by.clone(), function.params.order_by.clone(), gap);
             let call = Expr::WindowFunction(function).alias(call.column.name);
             match nodes.iter_mut().find(|(known, _)| *known == keys) {
                 Some((_, calls)) => calls.push(call),

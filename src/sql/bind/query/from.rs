@@ -192,8 +192,12 @@ impl QueryBinder<'_> {
         let ast::TableVersion::ForSystemTimeAsOf(written) = version else {
             return Err(Error::user(SqlState::SYNTAX_ERROR, format!("\"{version}\" is not FOR SYSTEM_TIME AS OF")));
         };
+        if written.to_string().eq_ignore_ascii_case("proctime()") {
+            return self.at_processing_time(plan, name);
+        }
         if self.binder.for_view {
-            return Err(unsupported("FOR SYSTEM_TIME in a view or sink").with_hint("Put it in the query that reads the view."));
+            let hint = "Put it in the query that reads the view. For a temporal join, write FOR SYSTEM_TIME AS OF PROCTIME().";
+            return Err(unsupported("FOR SYSTEM_TIME in a view or sink").with_hint(hint));
         }
         let mut moment = self.detached(written, "FOR SYSTEM_TIME")?;
         if moment.expr.has(|part| matches!(part, Expr::Placeholder(_) | Expr::OuterReferenceColumn(..)))
@@ -218,6 +222,22 @@ impl QueryBinder<'_> {
             _ => Err(Error::unsupported(format!("\"{name}\" has no history to read"))
                 .with_hint("FOR SYSTEM_TIME is for tables, materialized views, and views over them.")),
         }
+    }
+
+    /// The right side of a temporal join. To a SELECT it is the table as it is now.
+    fn at_processing_time(&self, plan: LogicalPlan, name: &ObjectName) -> Result<LogicalPlan> {
+        let is_stored =
+            |source: &&RelationSource| self.binder.context.catalog.relations.get(&source.relation).is_some_and(|r| r.table.is_some());
+        if let LogicalPlan::TableScan(scan) = &plan
+            && let Some(source) = scan.source.downcast_ref::<RelationSource>().filter(is_stored)
+        {
+            let source = Arc::new(RelationSource { is_lookup: self.binder.for_view, ..source.clone() });
+            return Ok(LogicalPlan::TableScan(TableScan { source, ..scan.clone() }));
+        }
+        Err(Error::user(
+            SqlState::WRONG_OBJECT_TYPE,
+            format!("a temporal join looks rows up in a table or materialized view, and \"{name}\" is neither"),
+        ))
     }
 
     /// An expression of a clause that has no input columns.

@@ -23,7 +23,7 @@ fn join_kind(operator: &JoinOperator) -> Result<(JoinType, &JoinConstraint)> {
         J::RightSemi(on) => (JoinType::RightSemi, on),
         J::RightAnti(on) => (JoinType::RightAnti, on),
         J::CrossApply | J::OuterApply => return Err(unsupported("APPLY").with_hint("Use JOIN LATERAL.")),
-        J::AsOf { .. } => return Err(unsupported("ASOF JOIN")),
+        J::AsOf { .. } => return Err(unsupported("MATCH_CONDITION")),
         J::StraightJoin(_) => return Err(unsupported("STRAIGHT_JOIN")),
         J::ArrayJoin | J::LeftArrayJoin | J::InnerArrayJoin => return Err(unsupported("ARRAY JOIN")),
     })
@@ -91,13 +91,12 @@ impl QueryBinder<'_> {
     pub(super) fn joined_table(&mut self, table: &TableWithJoins, lateral: usize) -> Result<FromItem> {
         let TableWithJoins { relation, joins } = table;
         let mut left = self.table_factor(relation, lateral).map_err(|e| self.locate(e, relation))?;
-        for ast::Join { relation, global, join_operator } in joins {
-            refuse(&[(*global, "GLOBAL JOIN")])?;
+        for ast::Join { relation, global: is_as_of, join_operator } in joins {
             let (kind, constraint) = join_kind(join_operator)?;
             self.enter(&left, "FROM");
             let right = self.table_factor(relation, lateral + 1).map_err(|e| self.locate(e, relation))?;
             self.leave();
-            left = self.join(left, right, kind, constraint, lateral)?;
+            left = self.join_items([left, right], kind, constraint, lateral, *is_as_of)?;
         }
         Ok(left)
     }
@@ -114,13 +113,17 @@ impl QueryBinder<'_> {
         Ok(())
     }
 
-    pub fn join(
+    pub fn join(&mut self, left: FromItem, right: FromItem, kind: JoinType, on: &JoinConstraint, lateral: usize) -> Result<FromItem> {
+        self.join_items([left, right], kind, on, lateral, false)
+    }
+
+    fn join_items(
         &mut self,
-        mut left: FromItem,
-        mut right: FromItem,
+        [mut left, mut right]: [FromItem; 2],
         kind: JoinType,
         on: &JoinConstraint,
         lateral: usize,
+        is_as_of: bool,
     ) -> Result<FromItem> {
         if matches!(kind, JoinType::Right | JoinType::Full) {
             self.nullable(&mut left)?;
@@ -149,6 +152,10 @@ impl QueryBinder<'_> {
                 self.using(names, [&left.scope, &right.scope], kind, &mut scope)?
             }
         };
+        if is_as_of {
+            let key = if let [table] = &right.scope.tables[..] { &table.key[..] } else { &[] };
+            return Ok(FromItem { plan: self.as_of_join(left.plan, right.plan, key, kind, condition)?, scope, order: RowOrder::default() });
+        }
         let (plan, is_lateral) = self.join_plans(&left, right.plan, kind, condition)?;
         Ok(match kind {
             JoinType::LeftSemi | JoinType::LeftAnti => FromItem { plan, ..left },

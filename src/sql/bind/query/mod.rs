@@ -5,6 +5,7 @@
 //!
 //! Reading order: this file, [`scope`], [`select`], [`from`], [`grouping`], then `bind::expr`.
 
+mod as_of;
 pub(super) mod client;
 mod ctes;
 mod from;
@@ -19,6 +20,7 @@ mod select;
 mod set_operations;
 mod statement;
 mod table_functions;
+pub(crate) mod time_windows;
 mod traversal;
 
 pub(super) use from::scan;

@@ -1,8 +1,8 @@
 //! Functions in FROM.
 
 use super::from::scan;
-use super::scope::{FromItem, ScopeColumn};
-use super::{OrderSource, QueryBinder, RowOrder, RowSet, plans, refuse, unsupported};
+use super::scope::FromItem;
+use super::{OrderSource, QueryBinder, RowOrder, RowSet, plans, refuse};
 use crate::bind::expr::{Typed, call_syntax, constant, plain_arguments};
 use crate::bind::names::folded;
 use crate::bind::output;
@@ -13,7 +13,6 @@ use datafusion::datasource::provider_as_source;
 use datafusion::logical_expr::{Expr, lit};
 use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::functions::resolve::unknown;
-use eddyline_expr::functions::types::Type;
 use eddyline_expr::registry;
 use eddyline_types::sql_types::JSONB;
 use eddyline_types::{Error, Result, SqlState};
@@ -31,7 +30,7 @@ impl QueryBinder<'_> {
         let user_function = self.binder.called(written, args.len())?;
         if user_function.is_none() && matches!(name.as_str(), "tumble" | "hop" | "session") {
             refuse(&[(numbered, "WITH ORDINALITY on a time window")])?;
-            return self.time_windows(&name, &plain_arguments(&call)?)?.aliased(alias);
+            return self.time_windows(&name, written, args)?.aliased(alias);
         }
         self.enter(&FromItem::one_row(), "functions in FROM");
         let direct = match user_function {
@@ -138,40 +137,5 @@ impl QueryBinder<'_> {
     fn scan_function(&mut self, function: &TableFunction, args: &[Expr]) -> Result<RowSet> {
         let provider = function.create_table_provider_with_args(TableFunctionArgs::new(args, registry::session_state()));
         scan(&self.fresh(function.name()).name, provider_as_source(provider.map_err(from_datafusion)?))
-    }
-
-    /// `TUMBLE(table, column, size)` and `HOP(table, column, slide, size)`: each row with the windows that contain it.
-    fn time_windows(&mut self, function: &str, args: &[ast::Expr]) -> Result<FromItem> {
-        let usage = || {
-            unknown(function, &vec![DataType::Null; args.len()])
-                .with_hint("Use TUMBLE(table, column, size) or HOP(table, column, slide, size).")
-        };
-        let table = match (function, args) {
-            ("session", _) => return Err(unsupported("a SESSION() window").with_hint("Use TUMBLE or HOP.")),
-            ("tumble", [table, _, _]) | ("hop", [table, _, _, _]) => match table {
-                ast::Expr::Identifier(name) => vec![name.clone()],
-                ast::Expr::CompoundIdentifier(parts) => parts.clone(),
-                _ => return Err(usage()),
-            },
-            _ => return Err(usage()),
-        };
-        let input = self.table(&table.into())?;
-        self.enter(&input, "functions in FROM");
-        let mut values = vec![self.expr(&args[1])?];
-        for span in &args[2..] {
-            values.push(self.expr(span).and_then(|span| self.convert(span, &Type::Interval.arrow()))?);
-        }
-        let size = values[values.len() - 1].clone();
-        let mut start = self.call(&format!("eddy_{function}"), values)?;
-        if function == "hop" {
-            start = self.elements("window_start", start)?;
-        }
-        // Windows are aligned in UTC whatever the session's zone.
-        let end = Typed::new(eddyline_expr::operators::Arithmetic::Add.call(start.expr.clone(), size.expr), start.ty.clone());
-        let columns = input.scope.columns.iter().map(|column: &ScopeColumn| (column.name.clone(), column.value()));
-        let items = columns.chain([("window_start".into(), start), ("window_end".into(), end)]).collect();
-        let plan = self.apply_set_functions(input.plan, &mut RowOrder::default())?;
-        self.leave();
-        Ok(FromItem::named(self.project(plan, items, RowOrder::default())?, &input.scope.tables[0].name))
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::bind::{Binder, query};
 use crate::statement::Bound;
-use eddyline_protocol::RelationKind;
+use eddyline_protocol::{Fragment, Head, RelationKind};
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{Ident, ObjectName, Spanned, Statement};
 
@@ -15,6 +15,11 @@ pub(crate) fn bind_verify(binder: &Binder<'_>, name: &ObjectName) -> Result<Boun
     if view.kind != RelationKind::MaterializedView {
         return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" is not a materialized view", view.name))
             .with_position(binder.positions().of_location(name.span().start)));
+    }
+    let keeps_past = |f: &Fragment| matches!(f.head, Head::TemporalJoin(_)) || f.chain.iter().any(|node| node.kind.name() == "EmitOnClose");
+    if binder.context.catalog.jobs.get(&view.id.into()).is_some_and(|job| job.graph.fragments.iter().any(keeps_past)) {
+        return Err(Error::unsupported("VERIFY of a view with EMIT ON WINDOW CLOSE or a temporal join is not supported")
+            .with_detail("Its rows depend on when its input arrived, which a query cannot repeat."));
     }
     let quoted = |name: &str| Ident::with_quote('"', name.replace('"', "\"\"")).to_string();
     let columns: Vec<String> = view.columns.iter().filter(|c| !c.hidden).map(|c| quoted(&c.name)).collect();

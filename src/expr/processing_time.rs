@@ -1,0 +1,43 @@
+//! `proctime()`: the time at which a row is processed. Within a process it never goes back.
+
+use crate::pg_types::timestamptz;
+use arrow::datatypes::DataType;
+use datafusion::common::{Result, ScalarValue};
+use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility};
+use eddyline_env::clock;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// The function's name.
+pub const PROCTIME: &str = "proctime";
+
+/// The function.
+pub fn function() -> Arc<ScalarUDF> {
+    Arc::new(ScalarUDF::from(ProcessingTime { signature: Signature::nullary(Volatility::Volatile) }))
+}
+
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct ProcessingTime {
+    signature: Signature,
+}
+
+impl ScalarUDFImpl for ProcessingTime {
+    fn name(&self) -> &str {
+        PROCTIME
+    }
+
+    fn signature(&self) -> &Signature {
+        &self.signature
+    }
+
+    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
+        Ok(timestamptz())
+    }
+
+    fn invoke_with_args(&self, _: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        static LATEST: AtomicU64 = AtomicU64::new(0);
+        let now = clock::unix_micros();
+        let now = LATEST.fetch_max(now, Ordering::Relaxed).max(now);
+        Ok(ColumnarValue::Scalar(ScalarValue::TimestampMicrosecond(Some(now as i64), Some("UTC".into()))))
+    }
+}

@@ -1,0 +1,110 @@
+//! The watermark of a column, computed from those of the origins.
+
+use super::UnaryExpr;
+use crate::linear::{give, stateless};
+use crate::{OpContext, Operator, StateRows, Step};
+use arrow::array::Int64Array;
+use eddyline_expr::time_frames::{integers, times};
+use eddyline_protocol::Barrier;
+use eddyline_protocol::plan::{DerivedWatermark, TimeBound, TimeStep};
+use eddyline_protocol::watermark::{ENDED, UNKNOWN, Watermark, WatermarkStatus};
+use eddyline_types::{Chunk, Result};
+
+enum CompiledStep {
+    Shift(i64),
+    Map(UnaryExpr),
+}
+
+/// A [`TimeBound`], ready to run.
+pub struct CompiledBound {
+    terms: Vec<(u32, Vec<CompiledStep>)>,
+}
+
+/// What cannot be computed promises nothing.
+fn apply(steps: &[CompiledStep], mut time: i64) -> Result<i64> {
+    for step in steps {
+        time = match step {
+            _ if time == UNKNOWN || time == ENDED => time,
+            CompiledStep::Shift(by) => time.saturating_add(*by).min(ENDED - 1),
+            CompiledStep::Map(expr) => {
+                let result = expr.evaluate(times(&Int64Array::from(vec![time]), expr.input())?)?;
+                integers(&result)?.iter().flatten().next().map_or(UNKNOWN, |time| time.min(ENDED - 1))
+            }
+        };
+    }
+    Ok(time)
+}
+
+impl CompiledBound {
+    /// Compiles its steps.
+    pub fn new(bound: &TimeBound) -> Result<Self> {
+        let step = |step: &TimeStep| match step {
+            TimeStep::Shift(by) => Ok(CompiledStep::Shift(*by)),
+            TimeStep::Map(input, expr) => UnaryExpr::new(expr, input).map(CompiledStep::Map),
+        };
+        let terms = bound.0.iter().map(|term| Ok((term.origin, term.steps.iter().map(step).collect::<Result<_>>()?)));
+        Ok(CompiledBound { terms: terms.collect::<Result<_>>()? })
+    }
+
+    /// The promise that a barrier's watermarks make for the column.
+    pub fn low(&self, watermarks: &[Watermark]) -> Result<i64> {
+        self.terms.iter().try_fold(ENDED, |low, (origin, steps)| {
+            let time = watermarks.iter().find(|watermark| watermark.origin == *origin).map_or(UNKNOWN, |watermark| watermark.low);
+            Ok(low.min(apply(steps, time)?))
+        })
+    }
+
+    fn watermark(&self, origin: u32, watermarks: &[Watermark]) -> Result<Watermark> {
+        let mut merged = Watermark { origin, low: self.low(watermarks)?, active: None, high: UNKNOWN };
+        for (from, steps) in &self.terms {
+            let Some(input) = watermarks.iter().find(|watermark| watermark.origin == *from) else { continue };
+            let active = input.active.as_ref().map(|(time, holder)| apply(steps, *time).map(|time| (time, holder.clone()))).transpose()?;
+            merged.merge(&Watermark { origin, low: ENDED, active, high: apply(steps, input.high)? });
+        }
+        Ok(merged)
+    }
+}
+
+/// Replaces the watermarks of its input, where a job reads another one or ends.
+pub struct DeriveWatermarks {
+    derived: Vec<(DerivedWatermark, CompiledBound)>,
+    latest: Vec<Watermark>,
+    pending: Option<Chunk>,
+}
+
+impl DeriveWatermarks {
+    /// An operator that gives these watermarks and no others.
+    pub fn new(all: &[DerivedWatermark]) -> Result<Self> {
+        let derived = all.iter().map(|one| Ok((one.clone(), CompiledBound::new(&one.bound)?))).collect::<Result<_>>()?;
+        Ok(DeriveWatermarks { derived, latest: Vec::new(), pending: None })
+    }
+}
+
+impl Operator for DeriveWatermarks {
+    fn push(&mut self, _port: usize, chunk: Chunk, _cx: &mut OpContext) -> Result<()> {
+        self.pending = Some(chunk);
+        Ok(())
+    }
+
+    fn step(&mut self, _cx: &mut OpContext) -> Result<Step> {
+        Ok(give(&mut self.pending))
+    }
+
+    fn supply(&mut self, rows: StateRows, _cx: &mut OpContext) -> Result<()> {
+        Err(stateless(&rows))
+    }
+
+    fn barrier(&mut self, _barrier: &Barrier, cx: &mut OpContext) -> Result<()> {
+        self.latest = self.derived.iter().map(|(one, bound)| bound.watermark(one.origin, &cx.watermarks)).collect::<Result<_>>()?;
+        cx.watermarks.clone_from(&self.latest);
+        Ok(())
+    }
+
+    fn watermarks(&self) -> Vec<WatermarkStatus> {
+        let status = |((derived, _), latest): (&(DerivedWatermark, _), &Watermark)| {
+            let holder = latest.active.as_ref().map(|(_, holder)| holder.clone());
+            Some(WatermarkStatus { label: derived.label.clone()?, time: latest.low, holder, late_rows: 0 })
+        };
+        self.derived.iter().zip(&self.latest).filter_map(status).collect()
+    }
+}

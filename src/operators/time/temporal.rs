@@ -1,0 +1,229 @@
+//! The temporal join: looks rows up in another job's table, and keeps no copy of it.
+//!
+//! The rows of an epoch are joined at its barrier, so they see the table with all its changes of that epoch. If rows can be retracted, what was emitted
+//! for each is stored, and a retraction takes that back whatever the table holds by then. Of equal rows the newest goes first.
+
+use super::OUTPUT_ROWS;
+use crate::join::pairs::Residual;
+use crate::join::positions;
+use crate::state::column::NIL;
+use crate::state::net::Net;
+use crate::state::write::{StateTable, sorted};
+use crate::{OpContext, Operator, StateRequest, StateRows, Step, row_errors};
+use arrow::array::{Array, ArrayRef, BinaryArray, Int64Array, RecordBatch, RecordBatchOptions, UInt32Array};
+use arrow::compute::{concat_batches, take, take_record_batch};
+use arrow::datatypes::SchemaRef;
+use eddyline_expr::time_frames::integers;
+use eddyline_protocol::plan::TemporalJoinNode;
+use eddyline_protocol::table::KeyColumn;
+use eddyline_protocol::{Barrier, TableDesc};
+use eddyline_types::{Chunk, Error, Result, TableId};
+use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::sync::Arc;
+
+/// Columns of the stored output between a row's identity and the output's own: epoch, copy and match.
+const NUMBERS: usize = 3;
+
+/// What was emitted, by the row that caused it.
+struct EmittedRows {
+    table: StateTable,
+    /// Gives input rows their identity as a key.
+    identities: StateTable,
+    /// Numbers the copies within an epoch.
+    copies: i64,
+}
+
+/// See the module's documentation.
+pub struct TemporalJoin {
+    node: TemporalJoinNode,
+    upstream: StateTable,
+    residual: Option<Residual>,
+    emitted: Option<EmittedRows>,
+    schema: SchemaRef,
+    input: Vec<Chunk>,
+    epoch: i64,
+    /// Each piece has only insertions or only retractions.
+    pieces: VecDeque<Chunk>,
+    /// The piece whose rows were asked for, the key prefix of each, and the answer so far.
+    asked: Option<(Chunk, BinaryArray, Vec<RecordBatch>)>,
+    output: VecDeque<Chunk>,
+}
+
+fn columns_of(batch: &RecordBatch, columns: impl IntoIterator<Item = usize>) -> Vec<ArrayRef> {
+    columns.into_iter().map(|at| batch.column(at).clone()).collect()
+}
+
+fn rows_by_key(keys: &BinaryArray) -> HashMap<&[u8], Vec<u32>> {
+    let mut rows: HashMap<&[u8], Vec<u32>> = HashMap::new();
+    keys.iter().flatten().zip(0..).for_each(|(key, row)| rows.entry(key).or_default().push(row));
+    rows
+}
+
+impl TemporalJoin {
+    /// A join with the given table that emits rows of schema `output`.
+    pub fn new(
+        node: &TemporalJoinNode,
+        upstream: TableDesc,
+        output: &SchemaRef,
+        tables: &dyn Fn(TableId) -> Result<TableDesc>,
+    ) -> Result<Self> {
+        let emitted = |(identity, table): &(Vec<usize>, TableId)| {
+            let table = tables(*table)?;
+            let key = identity.iter().copied().map(KeyColumn::ascending).collect();
+            let identities = StateTable::new(TableDesc { schema: node.schema.clone(), key, ..table.clone() })?;
+            Ok::<_, Error>(EmittedRows { table: StateTable::new(table)?, identities, copies: 0 })
+        };
+        Ok(TemporalJoin {
+            residual: node.residual.as_ref().map(|expr| Residual::new(expr, &node.schema, &upstream.schema)).transpose()?,
+            emitted: node.emitted.as_ref().map(emitted).transpose()?,
+            node: node.clone(),
+            upstream: StateTable::new(upstream)?,
+            schema: row_errors::nullable(output),
+            input: Vec::new(),
+            epoch: 0,
+            pieces: VecDeque::new(),
+            asked: None,
+            output: VecDeque::new(),
+        })
+    }
+
+    fn ask(&mut self, piece: Chunk) -> Result<StateRequest> {
+        let (batch, rows) = (piece.batch(), piece.num_rows());
+        let (table, keys, is_whole_key) = match self.emitted.as_ref().filter(|_| piece.weight(0) < 0) {
+            Some(emitted) => (emitted.table.desc.id, emitted.identities.keys(batch.columns(), rows)?, false),
+            None => {
+                let keys = self.upstream.codec.encode(&columns_of(batch, self.node.keys.iter().copied()), rows)?;
+                (self.node.table, keys, self.node.keys.len() == self.upstream.desc.key.len())
+            }
+        };
+        let mut distinct: Vec<Vec<u8>> = sorted(&keys)?.0.iter().flatten().map(<[u8]>::to_vec).collect();
+        distinct.dedup();
+        self.asked = Some((piece, keys, Vec::new()));
+        let keys = BinaryArray::from_iter_values(distinct);
+        Ok(if is_whole_key { StateRequest::Get { table, keys } } else { StateRequest::Prefixes { table, prefixes: keys } })
+    }
+
+    fn emit(&mut self, columns: Vec<ArrayRef>, weights: Vec<i64>) -> Result<()> {
+        let options = RecordBatchOptions::new().with_row_count(Some(weights.len()));
+        let chunk = Chunk::compacted(RecordBatch::try_new_with_options(self.schema.clone(), columns, &options)?, weights)?;
+        let rows = chunk.num_rows();
+        self.output.extend((0..rows).step_by(OUTPUT_ROWS).map(|start| chunk.slice(start, OUTPUT_ROWS.min(rows - start))));
+        Ok(())
+    }
+
+    /// Columns of pairs, by their positions in the row followed by the table.
+    fn paired(&self, wanted: &[usize], piece: &Chunk, found: &RecordBatch, pairs: &[(u32, u32)]) -> Result<Vec<ArrayRef>> {
+        let (own, other): (Vec<u32>, Vec<u32>) = pairs.iter().copied().unzip();
+        let (own, other, width) = (UInt32Array::from(own), positions(&other), self.node.schema.fields().len());
+        let column = |at: &usize| match at.checked_sub(width) {
+            None => Ok(take(piece.column(*at), &own, None)?),
+            Some(at) => Ok(take(found.column(at), &other, None)?),
+        };
+        wanted.iter().map(column).collect()
+    }
+
+    /// The pairs that satisfy the whole condition, by row; `NIL` pads a row without any.
+    fn matches(&self, piece: &Chunk, keys: &BinaryArray, found: &RecordBatch, cx: &mut OpContext) -> Result<Vec<(u32, u32)>> {
+        let key_columns = self.upstream.desc.key.iter().take(self.node.keys.len()).map(|key| key.column);
+        let found_keys = self.upstream.codec.encode(&columns_of(found, key_columns), found.num_rows())?;
+        let by_key = rows_by_key(&found_keys);
+        let mut pairs = Vec::new();
+        for row in (0..piece.num_rows()).filter(|row| self.node.keys.iter().all(|key| piece.column(*key).is_valid(*row))) {
+            pairs.extend(by_key.get(keys.value(row)).into_iter().flatten().map(|other| (row as u32, *other)));
+        }
+        if let Some(residual) = &self.residual {
+            let mut errors = Vec::new();
+            let (passes, batch) = residual.evaluate(self.paired(&residual.columns, piece, found, &pairs)?, pairs.len(), &mut errors)?;
+            row_errors::record(cx, &residual.text, &Chunk::append_only(batch), &errors);
+            pairs = passes.set_indices().map(|at| pairs[at]).collect();
+        }
+        if self.node.is_outer {
+            let lonely = (0..piece.num_rows() as u32).filter(|row| pairs.binary_search_by_key(row, |(own, _)| *own).is_err());
+            pairs.extend(lonely.map(|row| (row, NIL)).collect::<Vec<_>>());
+        }
+        Ok(pairs)
+    }
+
+    fn join(&mut self, piece: &Chunk, keys: &BinaryArray, found: &RecordBatch, cx: &mut OpContext) -> Result<()> {
+        let pairs = self.matches(piece, keys, found, cx)?;
+        let weights = pairs.iter().map(|(row, _)| piece.weight(*row as usize)).collect();
+        self.emit(self.paired(&self.node.output, piece, found, &pairs)?, weights)?;
+        let (Some(emitted), Some((identity, _))) = (&mut self.emitted, &self.node.emitted) else { return Ok(()) };
+        let (mut stored, mut copies, mut numbers) = (Vec::new(), Vec::new(), Vec::new());
+        for of_row in pairs.chunk_by(|a, b| a.0 == b.0) {
+            for _ in 0..piece.weight(of_row[0].0 as usize) {
+                emitted.copies += 1;
+                stored.extend_from_slice(of_row);
+                copies.resize(stored.len(), emitted.copies);
+                numbers.extend(0..of_row.len() as i64);
+            }
+        }
+        let mut columns = self.paired(identity, piece, found, &stored)?;
+        columns.extend([vec![self.epoch; stored.len()], copies, numbers].map(|values| Arc::new(Int64Array::from(values)) as ArrayRef));
+        columns.extend(self.paired(&self.node.output, piece, found, &stored)?);
+        cx.writes.extend(self.emitted.as_ref().map_or(Ok(None), |emitted| emitted.table.write(columns, &vec![false; stored.len()]))?);
+        Ok(())
+    }
+
+    fn retract(&mut self, piece: &Chunk, keys: &BinaryArray, stored: &RecordBatch, cx: &mut OpContext) -> Result<()> {
+        let Some(emitted) = &self.emitted else { return Ok(()) };
+        let width = emitted.identities.desc.key.len();
+        let stored_keys = emitted.table.codec.encode(&stored.columns()[..width], stored.num_rows())?;
+        let (epochs, copies) = (integers(stored.column(width))?, integers(stored.column(width + 1))?);
+        let copy = |row: &u32| (epochs.value(*row as usize), copies.value(*row as usize));
+        let (mut by_key, mut gone) = (rows_by_key(&stored_keys), Vec::new());
+        for row in 0..piece.num_rows() {
+            let rows = by_key.remove(keys.value(row)).unwrap_or_default();
+            let all: BTreeSet<(i64, i64)> = rows.iter().map(copy).collect();
+            let oldest_gone = all.iter().rev().take(piece.weight(row).unsigned_abs() as usize).next_back();
+            gone.extend(rows.into_iter().filter(|row| oldest_gone.is_some_and(|oldest| copy(row) >= *oldest)));
+        }
+        let gone = take_record_batch(stored, &UInt32Array::from(gone))?;
+        cx.writes.extend(emitted.table.write(gone.columns().to_vec(), &vec![true; gone.num_rows()])?);
+        self.emit(gone.columns()[width + NUMBERS..].to_vec(), vec![-1; gone.num_rows()])
+    }
+}
+
+impl Operator for TemporalJoin {
+    fn push(&mut self, _port: usize, chunk: Chunk, _cx: &mut OpContext) -> Result<()> {
+        self.input.push(chunk);
+        Ok(())
+    }
+
+    fn step(&mut self, cx: &mut OpContext) -> Result<Step> {
+        if let Some((piece, keys, answer)) = self.asked.take() {
+            let found = concat_batches(&answer.first().map_or(self.upstream.desc.schema.clone(), RecordBatch::schema), &answer)?;
+            if piece.weight(0) < 0 { self.retract(&piece, &keys, &found, cx)? } else { self.join(&piece, &keys, &found, cx)? }
+        }
+        if let Some(chunk) = self.output.pop_front() {
+            return Ok(Step::Emit(chunk));
+        }
+        self.pieces.pop_front().map_or(Ok(Step::Done), |piece| Ok(Step::Need(vec![self.ask(piece)?])))
+    }
+
+    fn supply(&mut self, rows: StateRows, _cx: &mut OpContext) -> Result<()> {
+        self.asked.iter_mut().for_each(|(_, _, answer)| answer.push(rows.rows.clone()));
+        Ok(())
+    }
+
+    fn barrier(&mut self, barrier: &Barrier, _cx: &mut OpContext) -> Result<()> {
+        self.epoch = barrier.epoch.0 as i64;
+        let input = std::mem::take(&mut self.input);
+        let Some(emitted) = &mut self.emitted else {
+            self.pieces.extend(input.into_iter().filter(|chunk| !chunk.is_empty()));
+            return Ok(());
+        };
+        emitted.copies = 0;
+        let Net { rows, order, .. } = Net::of(&emitted.identities, &row_errors::nullable(&self.node.schema), input)?;
+        let (gone, new): (Vec<_>, Vec<_>) = order.into_iter().partition(|left| left.weight < 0);
+        for piece in gone.chunks(OUTPUT_ROWS).chain(new.chunks(OUTPUT_ROWS)) {
+            let batch = take_record_batch(rows.batch(), &UInt32Array::from_iter_values(piece.iter().map(|left| left.row)))?;
+            self.pieces.push_back(Chunk::compacted(batch, piece.iter().map(|left| left.weight).collect())?);
+        }
+        Ok(())
+    }
+
+    fn memory_bytes(&self) -> usize {
+        self.input.iter().map(Chunk::size_bytes).sum()
+    }
+}

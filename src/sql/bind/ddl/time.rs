@@ -1,0 +1,152 @@
+//! What CREATE SOURCE and CREATE TABLE say about time: WATERMARK with its options, and `retention_seconds`. REPLAY LATE ROWS.
+
+use crate::bind::expr::constant;
+use crate::bind::names::quoted;
+use crate::bind::{Binder, parse_stored_expr};
+use crate::encode::encode_expr;
+use crate::parse::{CreateTree, Named};
+use crate::statement::Bound;
+use crate::stream::lower;
+use crate::stream::time::monotone::fixed_length;
+use arrow::datatypes::{DataType, Field, Schema};
+use datafusion::common::DFSchema;
+use eddyline_expr::errors::from_datafusion;
+use eddyline_expr::pg_types;
+use eddyline_expr::time_frames::is_time;
+use eddyline_protocol::plan::{INGESTED_AT, WatermarkDef};
+use eddyline_protocol::{ColumnDef, Relation, RelationKind};
+use eddyline_types::{Error, Result, SqlState};
+use sqlparser::ast::{self, ObjectName};
+
+const IDLE_TIMEOUT: &str = "watermark.idle_timeout";
+const ADVANCE: &str = "watermark.advance_when_idle";
+const MAX_AHEAD: &str = "watermark.max_ahead";
+const RETENTION: &str = "retention_seconds";
+
+const DEFAULT_IDLE_MICROS: u64 = 10_000_000;
+/// A day: a local time without a zone may be 14 hours ahead.
+const DEFAULT_AHEAD_MICROS: u64 = 86_400_000_000;
+
+fn invalid(message: impl Into<String>) -> Error {
+    Error::user(SqlState::INVALID_PARAMETER_VALUE, message)
+}
+
+/// Gives a new source or table, which has its columns, what the statement says about time.
+pub(super) fn bind_time(binder: &Binder<'_>, tree: &CreateTree, relation: &mut Relation) -> Result<()> {
+    let known: &[&str] = if tree.watermark.is_some() { &[IDLE_TIMEOUT, ADVANCE, MAX_AHEAD, RETENTION] } else { &[RETENTION] };
+    if let Some(name) = tree.time_options.keys().find(|name| !known.contains(&name.as_str())) {
+        let hint = format!("With a WATERMARK clause, there are {IDLE_TIMEOUT}, {ADVANCE} and {MAX_AHEAD}.");
+        return Err(invalid(format!("option \"{name}\" does not apply here")).with_hint(hint));
+    }
+    if let Some((column, expr)) = &tree.watermark {
+        if !relation.append_only {
+            return Err(Error::unsupported("WATERMARK needs a source or an APPEND ONLY table")
+                .with_hint("Write APPEND ONLY after the columns. An update or a delete could reopen a closed window.")
+                .with_position(column.position));
+        }
+        relation.time.watermark = Some(watermark(binder, tree, relation, column, expr).map_err(|e| e.with_position(column.position))?);
+    }
+    let Some(seconds) = tree.time_options.get(RETENTION) else { return Ok(()) };
+    if relation.kind != RelationKind::Table || !relation.append_only {
+        return Err(Error::unsupported("retention_seconds needs an APPEND ONLY table")
+            .with_hint("To let rows expire from a view, filter it by now(), as in ts > now() - INTERVAL '1 day'."));
+    }
+    if relation.columns.iter().any(|column| column.name == INGESTED_AT) {
+        return Err(Error::user(
+            SqlState::DUPLICATE_COLUMN,
+            format!("column name \"{INGESTED_AT}\" is reserved in a table with retention_seconds"),
+        ));
+    }
+    let parsed = seconds.parse::<u32>().ok().filter(|seconds| *seconds > 0);
+    relation.time.retention_seconds =
+        Some(parsed.ok_or_else(|| invalid(format!("retention_seconds must be a positive integer, not \"{seconds}\"")))?.into());
+    relation.columns.push(ColumnDef {
+        hidden: true,
+        generated: Some("proctime()".into()),
+        ..ColumnDef::new(INGESTED_AT, pg_types::timestamptz())
+    });
+    Ok(())
+}
+
+fn watermark(binder: &Binder<'_>, tree: &CreateTree, relation: &Relation, name: &Named, written: &ast::Expr) -> Result<WatermarkDef> {
+    let missing = || Error::user(SqlState::UNDEFINED_COLUMN, format!("column \"{}\" named in WATERMARK does not exist", name.name));
+    let column = relation.columns.iter().position(|column| column.name == name.name).ok_or_else(missing)?;
+    let ty = &relation.columns[column].data_type;
+    if !is_time(ty) {
+        let message = format!("a watermark is for a timestamp, date or integer column, not one of type {}", pg_types::name(ty));
+        return Err(Error::user(SqlState::DATATYPE_MISMATCH, message));
+    }
+    let zone = tree.zone.as_deref().map_or(Ok(binder.zone.clone()), super::zones::label)?;
+    let zoned = Binder { zone, ..Binder::new(binder.parsed, &binder.context, &[], true) };
+    let all = DFSchema::try_from(relation.schema().as_ref().clone()).map_err(from_datafusion)?;
+    let expr = zoned.standalone(written, &all, Some(&ColumnDef::new(&name.name, ty.clone())))?;
+    lower::check(&expr)?;
+    if expr.column_refs().iter().map(|used| &used.name).ne([&name.name]) {
+        return Err(Error::unsupported(format!("a watermark must be computed from column \"{}\" alone", name.name))
+            .with_hint("Subtract the delay that you allow, as in ts - INTERVAL '5 seconds'."));
+    }
+    let own = DFSchema::try_from(Schema::new(vec![Field::new(&name.name, ty.clone(), true)])).map_err(from_datafusion)?;
+    let advances_when_idle = match tree.time_options.get(ADVANCE).map(|value| value.to_lowercase()).as_deref() {
+        None | Some("false" | "off") => false,
+        Some("true" | "on") => true,
+        Some(other) => return Err(invalid(format!("{ADVANCE} must be true or false, not \"{other}\""))),
+    };
+    let idle_micros = duration(binder, tree, IDLE_TIMEOUT, DEFAULT_IDLE_MICROS)?;
+    if advances_when_idle && (idle_micros.is_none() || !matches!(ty, DataType::Timestamp(..))) {
+        return Err(invalid(format!("{ADVANCE} needs a timestamp column and an idle timeout")));
+    }
+    let max_ahead_micros = duration(binder, tree, MAX_AHEAD, DEFAULT_AHEAD_MICROS)?;
+    if ty.is_integer() && max_ahead_micros.is_some() && tree.time_options.contains_key(MAX_AHEAD) {
+        return Err(invalid(format!("{MAX_AHEAD} needs a timestamp or date column"))
+            .with_hint("Put the watermark on a generated column, such as ts timestamptz AS to_timestamp(seconds)."));
+    }
+    let max_ahead_micros = max_ahead_micros.filter(|_| !ty.is_integer());
+    Ok(WatermarkDef { column, expr: encode_expr(&expr, &own)?, idle_micros, advances_when_idle, max_ahead_micros })
+}
+
+/// An option that is an interval or `off`, in microseconds.
+fn duration(binder: &Binder<'_>, tree: &CreateTree, option: &str, default: u64) -> Result<Option<u64>> {
+    let Some(text) = tree.time_options.get(option) else { return Ok(Some(default)) };
+    if text.eq_ignore_ascii_case("off") {
+        return Ok(None);
+    }
+    let written = parse_stored_expr(&format!("'{}'::interval", text.replace('\'', "''")))?;
+    let value = binder.standalone(&written, &DFSchema::empty(), None).and_then(|expr| constant(&expr)).ok().flatten();
+    let micros = value.as_ref().and_then(fixed_length).and_then(|micros| u64::try_from(micros).ok()).filter(|micros| *micros > 0);
+    let wrong = || {
+        invalid(format!("invalid value for option \"{option}\": \"{text}\""))
+            .with_hint("Write a positive interval without months, such as '30 seconds', or 'off'.")
+    };
+    micros.map(Some).ok_or_else(wrong)
+}
+
+/// Inserts the rows that a job has set aside into a table, by the names of their columns.
+pub(super) fn replay_late_rows(binder: &Binder<'_>, from: &ObjectName, into: &ObjectName, condition: Option<&str>) -> Result<Bound> {
+    let (from, into, catalog) = (binder.relation(from)?, binder.relation(into)?, binder.context.catalog);
+    let readers: Vec<_> = catalog.dependents(from.id).filter(|reader| reader.has_job()).collect();
+    let job = match readers[..] {
+        _ if from.has_job() => from.id,
+        [reader] => reader.id,
+        _ => {
+            return Err(Error::user(
+                SqlState::WRONG_OBJECT_TYPE,
+                format!("each view or sink that reads \"{}\" has its own late rows", from.name),
+            )
+            .with_hint("Name one of them: REPLAY LATE ROWS OF view INTO table."));
+        }
+    };
+    let columns = || into.columns.iter().filter(|column| !column.hidden && column.generated.is_none());
+    let names: Vec<String> = columns().map(|column| quoted(&column.name)).collect();
+    let typed: Vec<String> = columns().map(|column| format!("{} {}", quoted(&column.name), column.type_name())).collect();
+    let text = format!(
+        "INSERT INTO {}.{} ({}) SELECT r.* FROM (SELECT \"row\" FROM eddy_catalog.errors WHERE kind IN ('late', 'future') AND job = {job} AND ({}\n)) e, \
+         jsonb_to_record(e.\"row\"::jsonb) AS r({})",
+        quoted(&into.schema_name),
+        quoted(&into.name),
+        names.join(", "),
+        condition.unwrap_or("true"),
+        typed.join(", ")
+    );
+    let parsed = crate::parse::parse(&text)?.pop().ok_or_else(|| Error::internal("an empty statement"))?;
+    crate::bind(&parsed, &binder.context, &[])
+}
