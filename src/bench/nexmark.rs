@@ -37,6 +37,7 @@ const QUERIES: &[Query] = &[
     ("q7", &["bid"], include_str!("../../benches/nexmark/q7.sql")),
     ("q8", &["person", "auction"], include_str!("../../benches/nexmark/q8.sql")),
     ("q9", &["auction", "bid"], include_str!("../../benches/nexmark/q9.sql")),
+    ("q11", &["bid"], include_str!("../../benches/nexmark/q11.sql")),
     ("q13", &["bid"], include_str!("../../benches/nexmark/q13.sql")),
     ("q14", &["bid"], include_str!("../../benches/nexmark/q14.sql")),
     ("q15", &["bid"], include_str!("../../benches/nexmark/q15.sql")),
@@ -97,6 +98,9 @@ pub struct Args {
     /// Generate all events before timing, to exclude the generator's cost
     #[arg(long)]
     preload: bool,
+    /// Give the sources watermarks and add EMIT ON WINDOW CLOSE, for q5, q7, q8 and q11
+    #[arg(long)]
+    closing: bool,
     /// Live groups of `agg`
     #[arg(long, default_value_t = 1_000_000)]
     keys: u64,
@@ -192,9 +196,10 @@ async fn sources(args: &Args, query: &Query, client: &Client) -> Result<u64> {
         client.batch_execute(&format!("CREATE SOURCE {PAIRS} (k BIGINT, v BIGINT) WITH ({options}) FORMAT PLAIN ENCODE NATIVE")).await?;
         return Ok(args.events);
     }
+    let watermark = if args.closing { ", WATERMARK FOR date_time AS date_time - INTERVAL '4 seconds'" } else { "" };
     for (table, columns) in TABLES.iter().filter(|(t, _)| query.1.contains(t)) {
         let options = if let Some(folder) = &args.input {
-            format!("connector = 'file', path = '{folder}/{table}.parquet') FORMAT PLAIN ENCODE PARQUET")
+            format!("connector = 'file', path = '{folder}/{table}.parquet', bounded = {}) FORMAT PLAIN ENCODE PARQUET", args.closing)
         } else if args.preload {
             let kind = kind(table);
             let chunks = eddyline_connect::nexmark::chunks(kind, args.events, CHUNK_ROWS).map_err(|e| anyhow!("{e}"))?;
@@ -209,7 +214,7 @@ async fn sources(args: &Args, query: &Query, client: &Client) -> Result<u64> {
             )
         };
         client
-            .batch_execute(&format!("CREATE SOURCE {table} ({columns}) WITH ({options}"))
+            .batch_execute(&format!("CREATE SOURCE {table} ({columns}{watermark}) WITH ({options}"))
             .await
             .with_context(|| format!("source {table}"))?;
     }
@@ -246,6 +251,7 @@ async fn measure(args: &Args, query: &Query, node: &Node, client: &Client) -> Re
     let before = node.figures().values().map(|f| f.rows_in).sum::<u64>();
     let cpu = process::cpu_seconds();
     let started = eddyline_env::clock::now();
+    let text = format!("{text}{}", if args.closing { " EMIT ON WINDOW CLOSE" } else { "" });
     let create = match args.sink {
         Sink::Blackhole => format!("CREATE SINK result AS {text} WITH (connector = 'blackhole')"),
         Sink::View => format!("CREATE MATERIALIZED VIEW result AS {text}"),
@@ -253,10 +259,14 @@ async fn measure(args: &Args, query: &Query, node: &Node, client: &Client) -> Re
     client.batch_execute(&create).await.with_context(|| format!("{name}: {create}"))?;
     let rows = until_read(node, wanted.saturating_add(before)).await? - before;
     client.batch_execute("FLUSH").await?;
+    // The last windows close after the last row, and may take several epochs.
+    let (mut given, rows_out) = (None, || node.figures().values().map(|f| f.rows_out).sum::<u64>());
+    while args.closing && given.replace(rows_out()) != Some(rows_out()) {
+        client.batch_execute("FLUSH").await?;
+    }
     let seconds = started.elapsed().as_secs_f64();
     let cpu_seconds = process::cpu_seconds() - cpu;
-    let figures = node.figures();
-    let result_rows = figures.values().map(|f| f.rows_out).sum::<u64>();
+    let result_rows = rows_out();
     let events = if args.input.is_some() { rows } else { args.events };
     let barriers = node.barrier_figures().await;
     Ok(json!({

@@ -35,9 +35,19 @@ pub fn span(expr: Expr) -> Expr {
     FUNCTION.call(vec![expr])
 }
 
-/// The interval in a call of [`span`].
+/// The interval in a call of [`span`] or [`justified`].
 pub fn spanned(expr: &Expr) -> Option<&Expr> {
-    if let Expr::ScalarFunction(call) = expr { call.args.first().filter(|_| call.func == *FUNCTION) } else { None }
+    if let Expr::ScalarFunction(call) = expr { call.args.first().filter(|_| call.func == *FUNCTION || call.func == *JUSTIFY) } else { None }
+}
+
+/// The microseconds of a literal that [`span`] or [`justified`] has given.
+pub fn span_micros(value: &ScalarValue) -> Option<i64> {
+    let nanos = match value {
+        ScalarValue::Decimal128(nanos, ..) => (*nanos)?,
+        ScalarValue::IntervalMonthDayNano(interval) => time::span((*interval)?),
+        _ => return None,
+    };
+    i64::try_from(nanos / 1000).ok()
 }
 
 /// `eddy_span(interval)`.

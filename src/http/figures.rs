@@ -4,7 +4,7 @@ use crate::app::App;
 use actix_web::{HttpResponse, web};
 use eddyline_protocol::catalog::DEFAULT_SCHEMA;
 use eddyline_protocol::{Catalog, JobStatus};
-use eddyline_session::{SystemState, WatermarkRow, watermark_rows};
+use eddyline_session::WatermarkRow;
 use eddyline_types::JobId;
 use std::collections::HashMap;
 use std::fmt::Write;
@@ -28,7 +28,7 @@ pub(crate) async fn metrics(app: web::Data<App>) -> HttpResponse {
         help: "The version that runs",
         samples: vec![(format!("version=\"{}\"", env!("CARGO_PKG_VERSION")), 1.0)],
     });
-    families.extend(watermarks(&catalog, &watermark_rows(&catalog, &app.frontend.shards())));
+    families.extend(watermarks(&catalog, &app.frontend.watermarks()));
     families.extend(process().unwrap_or_default());
     families.iter().for_each(|family| family.write(&mut text));
     HttpResponse::Ok().content_type("text/plain; version=0.0.4; charset=utf-8").body(text)

@@ -162,7 +162,8 @@ impl Backfill {
         let positions = rows.rows.column(1).as_binary::<i32>();
         let done = rows.rows.column(2).as_boolean();
         for row in 0..rows.rows.num_rows() {
-            let position = positions.is_valid(row).then(|| positions.value(row).to_vec());
+            // Where a finished shard had ended does not matter, and differs once shards are merged.
+            let position = (positions.is_valid(row) && !done.value(row)).then(|| positions.value(row).to_vec());
             let phase = if done.value(row) { Phase::Finished } else { Phase::Waiting };
             if self.phase == Phase::Loading {
                 (self.phase, self.position) = (phase, position);

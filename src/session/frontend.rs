@@ -14,6 +14,7 @@ use eddyline_connect::Vault;
 use eddyline_connect::access::Access;
 use eddyline_protocol::control::{DmlSink, JobFigures};
 use eddyline_protocol::{Catalog, ConnectorSpec, Frontiers};
+use eddyline_serving::system::watermarks::{WatermarkRow, watermark_rows};
 use eddyline_serving::system::{AuditRow, SessionRow, SystemState};
 use eddyline_serving::{CancelReason, ClusterView, Serving, ServingConfig};
 use eddyline_store::Store;
@@ -249,6 +250,11 @@ impl Frontend {
     /// The serving engine.
     pub fn serving(&self) -> &Serving {
         &self.inner.serving
+    }
+
+    /// The watermarks of all running jobs.
+    pub fn watermarks(&self) -> Vec<WatermarkRow> {
+        watermark_rows(&self.catalog(), &self.inner.system.shards())
     }
 
     /// Rows that a job has given, as far as this node knows.

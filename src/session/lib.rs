@@ -40,7 +40,7 @@ pub use coordinator::Coordinator;
 pub use defaults::column_defaults;
 pub use eddyline_serving::feed::{From as FeedFrom, News, Part};
 pub use eddyline_serving::system::SystemState;
-pub use eddyline_serving::system::watermarks::{WatermarkRow, watermark_rows};
+pub use eddyline_serving::system::watermarks::WatermarkRow;
 pub use eddyline_sql::statement::{CopyIn, CopyOptions};
 pub use eddyline_sql::upgrade::migrated_catalog;
 pub use eddyline_sql::{parse, without_secrets};

@@ -21,6 +21,7 @@ mod documentation;
 mod durability;
 mod equivalence;
 mod errors;
+mod event_time;
 mod examples;
 mod failover;
 mod faults;

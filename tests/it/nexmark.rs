@@ -119,6 +119,54 @@ pub async fn all_queries(client: &Client) {
     }
 }
 
+/// Sources with watermarks, whose end closes the last windows.
+async fn create_timed_inputs(client: &Client, events: u64) {
+    for (table, _, columns) in TABLES {
+        let options =
+            format!("connector = 'nexmark', nexmark.table.type = '{table}', nexmark.event.num = '{events}', nexmark.split.num = '3'");
+        let watermark = "WATERMARK FOR date_time AS date_time - INTERVAL '1 second'";
+        run(client, &format!("CREATE SOURCE {table} ({columns}, {watermark}) WITH ({options}) FORMAT PLAIN ENCODE NATIVE")).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs ../shared"]
+async fn closing_windows_have_the_oracles_checksums() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let server = Server::start(dir.path());
+    let client = server.connect().await;
+    create_timed_inputs(&client, EVENTS).await;
+    for (name, query) in QUERIES.iter().filter(|(name, _)| ["q5", "q7", "q8"].contains(name)) {
+        run(&client, &format!("CREATE MATERIALIZED VIEW {name} AS {query} EMIT ON WINDOW CLOSE")).await;
+        agrees(&client, name, &oracle()).await;
+    }
+    assert_eq!(server.stop(), Some(0));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn closing_sessions_equal_a_batch_query() {
+    const SESSIONS: &str = "WITH marked AS (
+          SELECT bidder, date_time, date_time - lag(date_time) OVER (PARTITION BY bidder ORDER BY date_time) < INTERVAL '10 seconds' AS goes_on FROM bids
+        ), numbered AS (
+          SELECT *, count(*) FILTER (WHERE goes_on IS NOT TRUE) OVER (PARTITION BY bidder ORDER BY date_time) AS session FROM marked
+        )
+        SELECT bidder, count(*), min(date_time), max(date_time) + INTERVAL '10 seconds' FROM numbered GROUP BY bidder, session";
+    let dir = tempfile::tempdir().expect("a directory");
+    let server = Server::start(dir.path());
+    let client = server.connect().await;
+    create_timed_inputs(&client, 5 * EVENTS).await;
+    run(&client, "CREATE MATERIALIZED VIEW bids AS SELECT bidder, date_time FROM bid").await;
+    until(&client, "SELECT count(*) FROM bids", |r| r == [[(5 * TABLES[2].1).to_string()]]).await;
+    let query = include_str!("../../benches/nexmark/q11.sql");
+    for (name, query) in [("q11", query.to_owned()), ("short", query.replace("10 seconds", "0.2 seconds"))] {
+        let batch = if name == "short" { SESSIONS.replace("10 seconds", "0.2 seconds") } else { SESSIONS.to_owned() };
+        let expected = checksum(&rows(&client, &batch).await);
+        run(&client, &format!("CREATE MATERIALIZED VIEW {name} AS {query} EMIT ON WINDOW CLOSE")).await;
+        until(&client, &format!("SELECT * FROM {name}"), |found| checksum(found) == expected).await;
+    }
+    assert_eq!(server.stop(), Some(0));
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs ../shared"]
 async fn all_views_at_once_survive_a_crash() {

@@ -19,10 +19,20 @@ const PACKAGES: [&str; 11] = [
     "zstandard==0.26.0",
 ];
 
+/// Runs a file of another folder of `tests` that uses these servers.
+pub fn run_pytest(file: &str, variables: &[(&str, &str)]) {
+    let variables: Vec<(&str, &Path)> = variables.iter().map(|(name, value)| (*name, Path::new(value))).collect();
+    pytest_in("tests", &python("producers", &PACKAGES), file, &variables);
+}
+
 fn pytest(home: &Path, file: &str, variables: &[(&str, &Path)]) {
+    pytest_in("tests/producers", home, file, variables);
+}
+
+fn pytest_in(folder: &str, home: &Path, file: &str, variables: &[(&str, &Path)]) {
     let mut command = Command::new(home.join("bin/python"));
     command.args(["-B", "-m", "pytest", "-q", "--tb=short", "-p", "no:cacheprovider", file]);
-    command.current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/producers"));
+    command.current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(folder));
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("EDDYLINE_")) {
         command.env_remove(name);
     }

@@ -47,9 +47,9 @@ def until(probe, expected, seconds=PATIENCE):
 
 
 class Server:
-    def __init__(self, folder):
+    def __init__(self, folder, **variables):
         self.folder = folder
-        self.start()
+        self.start(**variables)
 
     def start(self, **variables):
         command = [os.environ["TESTED_PROGRAM"], "standalone", "--log", "error", "--data-dir", self.folder]

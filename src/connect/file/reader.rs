@@ -48,6 +48,8 @@ pub(crate) struct FileReader {
     is_unfinished: bool,
     /// Batches tell what waits, and one follows every listing that finds nothing new.
     has_watermark: bool,
+    /// Files of the first listing that are still too young to be read. Later ones hold no watermark back, or a steady writer always would.
+    settling: Vec<String>,
 }
 
 impl FileReader {
@@ -77,12 +79,14 @@ impl FileReader {
             unsettled: false,
             is_unfinished: false,
             has_watermark: source.has_watermark,
+            settling: Vec::new(),
         })
     }
 
     /// Queues the files of a listing that have something to read.
     fn consider(&mut self, listing: Vec<ObjectInfo>) {
         self.unsettled = false;
+        let settling = std::mem::take(&mut self.settling);
         for info in listing {
             let split = self.spec.place.shown(&info.name);
             if !is_split_of(&split, self.index, self.count) {
@@ -102,6 +106,9 @@ impl FileReader {
                 (_, Mode::Immutable) => {
                     let settled = self.is_unchanged_for(&info, self.spec.settle);
                     self.unsettled |= !settled;
+                    if !settled && self.has_watermark && (self.next_listing.is_none() || settling.contains(&split)) {
+                        self.settling.push(split);
+                    }
                     settled
                 }
             };
@@ -254,6 +261,6 @@ impl FileReader {
                 break;
             }
         }
-        batch.with_backlog(splits.into_iter())
+        batch.with_backlog(splits.iter().chain(self.settling.first()))
     }
 }

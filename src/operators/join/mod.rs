@@ -482,7 +482,9 @@ impl Operator for HashJoin {
     fn expire(&mut self, rule: &ExpiryRule<'_>) -> Result<()> {
         let Some(side) = self.sides.iter_mut().find(|side| side.table().desc.id == rule.table()) else { return Ok(()) };
         let emptied = side.expire(&mut self.keys, rule)?;
-        self.drop_unused_keys(emptied.into_iter());
+        self.vacant.extend(emptied);
+        self.drop_vacant_keys();
+        self.keys.compact(|record| record[HEADS] != 0);
         Ok(())
     }
 

@@ -5,7 +5,7 @@
 //! off over several epochs, one whole value at a time.
 
 use super::derive::CompiledBound;
-use super::ranges::{NetChanges, RangeRows, TOP, cut, from_table_key, value_of};
+use super::ranges::{NetChanges, RangeRows, TOP, cut, cut_below, from_table_key, value_of};
 use super::{OUTPUT_ROWS, UnaryExpr, barrier_micros};
 use crate::state::arena::split_weights;
 use crate::state::write::StateTable;
@@ -212,7 +212,7 @@ impl DynamicFilter {
             return Ok(Some(Step::Again));
         };
         let rows: Vec<u32> = crossed.iter().map(|(_, row)| *row).collect();
-        *cursor = if reverse { last.to_vec() } else { [last, &[0][..]].concat() };
+        *cursor = if reverse { cut_below(last) } else { [last, &[0][..]].concat() };
         Ok(Some(Step::Emit(self.rows.chunk(&rows, if reverse == self.node.passes_above { 1 } else { -1 })?)))
     }
 

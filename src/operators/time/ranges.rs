@@ -21,12 +21,19 @@ use xxhash_rust::xxh3::xxh3_128;
 const SUFFIX: usize = 16 + 2;
 /// The cut above all keys. The empty one is below all.
 pub const TOP: &[u8] = &[0xff; 64];
+/// Of each vnode. The range grows only as far as the shortest page reaches, so tiny pages would be read in vain.
+const MIN_PAGE_ROWS: usize = 16;
 /// What a cached key costs besides its bytes.
 const ENTRY_BYTES: usize = 48;
 
 /// The cut just below or above the rows with a value.
 pub fn cut(value: &[u8], is_above: bool) -> Vec<u8> {
     [value, &TOP[..if is_above { SUFFIX + 1 } else { 0 }]].concat()
+}
+
+/// The cut just below a key. It has no vnode, so it also falls below the row's table key.
+pub fn cut_below(key: &[u8]) -> Vec<u8> {
+    key[..key.len() - 2].to_vec()
 }
 
 /// The value that a key starts with.
@@ -96,7 +103,7 @@ impl RangeRows {
             distribution: node.distribution.clone(),
             values: KeyCodec::new(vec![field(node.column)])?,
             whole_rows: KeyCodec::new((0..schema.fields().len()).map(field).collect())?,
-            page_rows: page_rows.div_ceil(vnodes.len()),
+            page_rows: (page_rows / vnodes.len()).max(MIN_PAGE_ROWS),
             vnodes,
             cached: BTreeMap::new(),
             arena: RowArena::new(schema)?,
@@ -260,8 +267,8 @@ impl RangeRows {
 
     /// Narrows the range to about `rows` rows on each side of a cut.
     pub fn keep(&mut self, around: &[u8], rows: usize) -> Result<()> {
-        let end = self.between(around, TOP).nth(rows).map(|(key, _)| key.to_vec());
-        let start = self.between(&[], around).nth_back(rows).map(|(key, _)| key.to_vec());
+        let end = self.between(around, TOP).nth(rows).map(|(key, _)| cut_below(key));
+        let start = self.between(&[], around).nth_back(rows).map(|(key, _)| cut_below(key));
         if let Some(end) = end {
             self.cached.split_off(end.as_slice());
             self.range.end = end;

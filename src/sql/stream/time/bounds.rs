@@ -8,10 +8,11 @@ use super::monotone::{fixed_length, shifted, steps};
 use crate::stream::ordered::Order;
 use crate::stream::plan::{JoinOp, Op, StreamPlan};
 use arrow::datatypes::Schema;
-use datafusion::common::DFSchema;
+use datafusion::common::{DFSchema, ScalarValue};
 use datafusion::logical_expr::utils::split_conjunction;
 use datafusion::logical_expr::{BinaryExpr, Expr as Logical, Operator};
 use eddyline_expr::encode::{decode, positional_schema};
+use eddyline_expr::intervals;
 use eddyline_expr::operators::Arithmetic;
 use eddyline_expr::time_frames::is_time;
 use eddyline_protocol::plan::{Expr, JoinKind, SparedRows, TimeBound, TimeStep};
@@ -119,15 +120,16 @@ fn at_least(high: &Logical, low: &Logical, schema: &DFSchema) -> Option<(usize, 
         let (base, shift) = shifted(expr, schema);
         Some((schema.index_of_column(base.try_as_col()?).ok()?, shift)).filter(|(at, _)| is_time(schema.field(*at).data_type()))
     };
-    let difference = |expr: &Logical| match expr {
+    let length = |value: &ScalarValue| if value.data_type().is_integer() { fixed_length(value) } else { intervals::span_micros(value) };
+    let difference = |expr: &Logical| match intervals::spanned(expr).unwrap_or(expr) {
         Logical::ScalarFunction(call) if Arithmetic::of(&call.func) == Some(Arithmetic::Subtract) => {
             Some((column(&call.args[0])?, column(&call.args[1])?))
         }
         _ => None,
     };
     let (((a, a_shift), (b, b_shift)), distance) = match (high.as_literal(), low.as_literal()) {
-        (None, Some(least)) => (difference(high)?, fixed_length(least)?),
-        (Some(most), None) => (difference(low).map(|(a, b)| (b, a))?, fixed_length(most)?.checked_neg()?),
+        (None, Some(least)) => (difference(high)?, length(least)?),
+        (Some(most), None) => (difference(low).map(|(a, b)| (b, a))?, length(most)?.checked_neg()?),
         _ => ((column(high)?, column(low)?), 0),
     };
     let is_day = |at: usize| *schema.field(at).data_type() == arrow::datatypes::DataType::Date32;

@@ -2,7 +2,7 @@
 
 use super::bounds::{follows, watermarks};
 use super::inputs::marked_inputs;
-use super::monotone::{first_column, is_now, rises_with_now};
+use super::monotone::{first_column, is_now, rises_with_now, shifted};
 use crate::stream::fragment::{Builder, Open, dispatch};
 use crate::stream::join::{same_type, side};
 use crate::stream::lower::{Lower, expression, filter_plan, project_plan, refused};
@@ -85,13 +85,13 @@ fn compared(input: StreamPlan, schema: &DFSchema, value: Logical, filter: Filter
 fn clock_comparison(condition: &Logical) -> Option<(Logical, Operator, Logical)> {
     let Logical::BinaryExpr(BinaryExpr { left, op, right }) = condition else { return None };
     let (value, op, bound) = if has_now(right) { (&**left, *op, &**right) } else { (&**right, op.swap()?, &**left) };
-    if let (Some(ScalarValue::Decimal128(Some(nanos), ..)), Some(Logical::ScalarFunction(call))) =
-        (value.as_literal(), intervals::spanned(bound))
+    if let (Some(micros), Some(Logical::ScalarFunction(call))) =
+        (value.as_literal().and_then(intervals::span_micros), intervals::spanned(bound))
         && let (Some(Arithmetic::Subtract), [now, time]) = (Arithmetic::of(&call.func), &call.args[..])
-        && is_now(now)
+        && matches!(shifted(now, &DFSchema::empty()), (base, 0) if is_now(base))
         && !has_now(time)
     {
-        let span = ScalarValue::new_interval_mdn(0, 0, i64::try_from(*nanos).ok()?);
+        let span = ScalarValue::new_interval_mdn(0, 0, micros.checked_mul(1000)?);
         return Some((time.clone(), op, Arithmetic::Subtract.call(now.clone(), Logical::Literal(span, None))));
     }
     (!has_now(value) && rises_with_now(bound)).then(|| (value.clone(), op, bound.clone()))

@@ -35,6 +35,7 @@ fn cast_slope(from: &DataType, to: &DataType) -> Option<Slope> {
         |ty: &DataType| matches!(ty, DataType::Timestamp(_, zone) if zone.as_deref().is_none_or(|zone| matches!(zone, "UTC" | "+00:00")));
     let is_day = |ty: &DataType| is_utc(ty) || *ty == DataType::Date32;
     match () {
+        () if matches!((from, to), (DataType::Timestamp(_, Some(_)), DataType::Timestamp(_, Some(_)))) => Some(Slope::Shift(0)),
         () if is_utc(from) && is_utc(to) || from.is_integer() && to.is_integer() => Some(Slope::Shift(0)),
         () => (is_day(from) && is_day(to) || from.is_numeric() && to.is_numeric()).then_some(Slope::Rising),
     }

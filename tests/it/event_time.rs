@@ -1,0 +1,18 @@
+//! Runs `tests/event_time`.
+
+use crate::producers::run_pytest;
+
+#[test]
+fn views_over_time_equal_the_model() {
+    run_pytest("event_time/test_model.py", &[("TIME_SEEDS", if crate::harness::nightly() { "0:40" } else { "0:3" })]);
+}
+
+#[test]
+fn watermarks_follow_their_splits_and_late_rows_are_kept() {
+    run_pytest("event_time/test_watermarks.py", &[]);
+}
+
+#[test]
+fn state_ends_with_time() {
+    run_pytest("event_time/test_state.py", &[]);
+}
