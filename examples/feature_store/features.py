@@ -1,6 +1,7 @@
 """Sends purchases to Kafka and reads features of customers in the three ways that Python programs do."""
 
 import asyncio
+import datetime
 import json
 import os
 import pathlib
@@ -18,6 +19,8 @@ KAFKA = os.environ.get("KAFKA", "127.0.0.1:9092")
 POSTGRES = os.environ.get("POSTGRES", "127.0.0.1:4566")
 HTTP = os.environ.get("HTTP", "127.0.0.1:4567")
 EVENTS = 20_000
+# Of each four purchases, one is old, two are recent, and one is about to be an hour old.
+AGES = [7200, 60, 600, 3590]
 
 
 def produce():
@@ -30,7 +33,8 @@ def produce():
         customer, cents = random.randrange(1000), random.randrange(100, 50_000)
         spent[customer] = spent.get(customer, 0) + cents
         category = random.choice(["books", "garden", "music", "toys"])
-        event = {"customer": customer, "amount": f"{cents / 100:.2f}", "category": category, "at": f"2026-01-01T{n % 24:02}:00:00"}
+        at = datetime.datetime.now(datetime.UTC) - datetime.timedelta(seconds=AGES[n % len(AGES)])
+        event = {"customer": customer, "amount": f"{cents / 100:.2f}", "category": category, "at": at.isoformat()}
         producer.produce("purchases", json.dumps(event), key=str(customer))
         producer.poll(0)
     producer.flush()
@@ -38,7 +42,7 @@ def produce():
 
 
 async def prepare():
-    """Creates source and view, and waits until all events are in."""
+    """Creates the source and the views, and waits until all events are in."""
     sql = pathlib.Path(__file__).with_name("features.sql").read_text().replace("{{kafka}}", KAFKA)
     client = await asyncpg.connect(f"postgresql://root@{POSTGRES}/dev")
     await client.execute(sql)
@@ -69,6 +73,14 @@ async def main():
     answer = json.load(urllib.request.urlopen(request))
     print("REST:", answer)
     assert [row and row[0] for row in answer["rows"]] == [*wanted[:3], None]
+
+    # The last hour shrinks by itself.
+    recent, deadline = "SELECT sum(purchases) FROM last_hour", time.monotonic() + 60
+    print("last hour:", await client.fetchval(recent), "purchases")
+    while await client.fetchval(recent) != EVENTS // 2:
+        assert time.monotonic() < deadline
+        await asyncio.sleep(0.5)
+    print("a little later:", await client.fetchval(recent))
 
     await client.close()
 

@@ -38,6 +38,7 @@ async fn busy_server(dir: &Path) -> Server {
     let client = server.connect().await;
     run(&client, "CREATE TABLE t (k BIGINT PRIMARY KEY, v BIGINT)").await;
     run(&client, "CREATE MATERIALIZED VIEW s AS SELECT v, count(*) AS n FROM t GROUP BY v").await;
+    run(&client, "CREATE TABLE e (ts TIMESTAMP, WATERMARK FOR ts AS ts) APPEND ONLY; INSERT INTO e VALUES (now())").await;
     for round in 0..3 {
         run(&client, &format!("INSERT INTO t SELECT x, x % 10 FROM generate_series({}, {}) x", round * 100, round * 100 + 99)).await;
         run(&client, "SELECT * FROM s").await;

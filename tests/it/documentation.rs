@@ -21,7 +21,7 @@ fn statements(page: &str) -> Vec<String> {
 }
 
 /// Every page with statements or commands, and what it speaks of.
-const PAGES: [(&str, &str); 13] = [
+const PAGES: [(&str, &str); 14] = [
     ("docs/concepts.md", ""),
     ("docs/connectors.md", ""),
     ("docs/console.md", ""),
@@ -33,6 +33,7 @@ const PAGES: [(&str, &str); 13] = [
     ("docs/sql.md", ORDERS),
     ("docs/start.md", ""),
     ("docs/storage.md", ""),
+    ("docs/time.md", ""),
     ("docs/troubleshooting.md", ""),
     ("README.md", ""),
 ];

@@ -16,3 +16,8 @@ fn watermarks_follow_their_splits_and_late_rows_are_kept() {
 fn state_ends_with_time() {
     run_pytest("event_time/test_state.py", &[]);
 }
+
+#[test]
+fn the_examples_of_the_manual_give_what_it_shows() {
+    run_pytest("event_time/test_manual.py", &[]);
+}

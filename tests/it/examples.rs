@@ -20,7 +20,7 @@ fn features_go_from_kafka_to_python() {
         .expect("Python runs");
     let told = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{told}\n{}", String::from_utf8_lossy(&output.stderr));
-    for part in ["asyncpg: {'customer'", "pandas:", "REST: {"] {
+    for part in ["asyncpg: {'customer'", "pandas:", "REST: {", "a little later: 10000"] {
         assert!(told.contains(part), "{told}");
     }
     assert_eq!(server.stop(), Some(0));

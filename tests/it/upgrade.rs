@@ -101,6 +101,12 @@ async fn declared_types_and_the_zone_of_a_view_are_stored() {
 }
 
 #[tokio::test]
+async fn watermarks_open_windows_and_timers_are_stored() {
+    let dir = copy_of("time/codec-12");
+    check(&Server::start(dir.path()), "time", "codec-12").await;
+}
+
+#[tokio::test]
 async fn the_backups_of_every_release_restore() {
     for release in ["b363a0d-backup", "codec-11"] {
         let dir = tempfile::tempdir().expect("a folder");
