@@ -137,9 +137,10 @@ pub trait Operator: Send {
         Ok(())
     }
 
-    /// Forgets the rows of a state table that the rule selects, without a retraction or a write. Called when a checkpoint was written.
-    fn expire(&mut self, _rule: &ExpiryRule<'_>) -> Result<()> {
-        Ok(())
+    /// Removes the rows in memory that the rule selects, without a retraction. Called right before the barrier of a checkpoint.
+    /// Returns whether that checkpoint deletes all such rows of the table; if not, the caller sweeps it afterwards.
+    fn expire(&mut self, _rule: &ExpiryRule<'_>) -> Result<bool> {
+        Ok(false)
     }
 
     /// Takes note of the shard's inlet.

@@ -8,7 +8,6 @@ use super::{CHANGED_AT, Call, FLAGS, HashAgg, PERSISTED, USED};
 use crate::StateRequest;
 use crate::state::recent::Recent;
 use crate::state::write::{StateTable, sorted};
-use crate::time::expiry::ExpiryRule;
 use arrow::array::{Array, ArrayRef, BinaryArray, RecordBatch};
 use eddyline_types::{Chunk, Result};
 
@@ -18,7 +17,7 @@ const GROUPS_PER_READ: usize = 1 << 16;
 const FIRST_ROWS: usize = 1 << 16;
 
 impl HashAgg {
-    fn keeps_values(&self) -> bool {
+    pub(super) fn keeps_values(&self) -> bool {
         self.calls.iter().any(|c| c.multiset_table().is_some())
     }
 
@@ -133,20 +132,7 @@ impl HashAgg {
         self.resident = false;
     }
 
-    /// Forgets the groups that have expired. No row will come for them, so the others stay resident.
-    pub(super) fn forget_expired(&mut self, rule: &ExpiryRule<'_>) -> Result<()> {
-        let mut kept: Vec<u32> = (0..self.keys.slots() as u32).filter(|slot| self.keys.record(*slot)[FLAGS] & USED != 0).collect();
-        let columns = self.keys.key_columns(&kept)?;
-        let expired = rule.select(kept.len(), true, &|column| Ok(columns[column].clone()))?;
-        if expired.contains(&true) {
-            let mut expired = expired.into_iter();
-            kept.retain(|_| expired.next() == Some(false));
-            self.keep(&kept);
-        }
-        Ok(())
-    }
-
-    fn keep(&mut self, kept: &[u32]) {
+    pub(super) fn keep(&mut self, kept: &[u32]) {
         self.keys.keep(kept);
         let stride = self.keys.stride();
         for call in &mut self.calls {

@@ -5,13 +5,14 @@
 //! `old`; after the barrier, old and new values are computed column by column, a bounded number of groups a step. State rows are written at
 //! checkpoints only, for the groups that changed since the last one.
 //!
-//! Memory may hold a part of the groups only: see [`cold`].
+//! Memory may hold a part of the groups only: see [`cold`]. Groups may end with time: see [`closing`].
 //!
 //! Invariant: at every barrier the sum of all that was emitted is the aggregate of the sum of all input. A group exists while its row count is
 //! positive; the global group (no group columns) always.
 
 mod accumulator;
 mod call;
+mod closing;
 mod cold;
 mod counts;
 mod multiset;
@@ -28,6 +29,7 @@ use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, BooleanArray, Int64Arr
 use arrow::compute::{and, filter};
 use arrow::datatypes::{DataType, Int64Type, Schema, SchemaRef};
 use call::Call;
+use closing::WindowCloser;
 use eddyline_protocol::plan::AggNode;
 use eddyline_protocol::{Barrier, BarrierKind, TableDesc};
 use eddyline_types::{Chunk, Error, Result, TableId};
@@ -93,6 +95,10 @@ pub struct HashAgg {
     waiting: Waiting,
     /// Checkpoints since the start.
     checkpoints: u32,
+    /// With EMIT ON WINDOW CLOSE.
+    closer: Option<WindowCloser>,
+    /// Groups to forget after the checkpoint, ascending.
+    expired: Vec<u32>,
 }
 
 impl HashAgg {
@@ -125,6 +131,8 @@ impl HashAgg {
             asked: None,
             waiting: Waiting::default(),
             checkpoints: 0,
+            closer: node.closes.as_ref().map(WindowCloser::new).transpose()?,
+            expired: Vec::new(),
         })
     }
 
@@ -391,6 +399,14 @@ impl Operator for HashAgg {
                 if let Some(request) = self.ask()? {
                     return Ok(Step::Need(vec![request]));
                 }
+                if let Some(mut closer) = self.closer.take() {
+                    self.hold_changes();
+                    let step = self.close(&mut closer, cx);
+                    self.closer = Some(closer);
+                    if let Some(step) = step? {
+                        return Ok(step);
+                    }
+                }
                 while next < self.dirty.len() {
                     let to = (next + GROUPS_PER_STEP).min(self.dirty.len());
                     let chunk = self.emit(next, to, cx)?;
@@ -405,6 +421,7 @@ impl Operator for HashAgg {
                 self.phase = Phase::Input;
                 if checkpoint {
                     self.write(cx)?;
+                    self.forget_expired();
                 }
                 Ok(Step::Done)
             }
@@ -412,6 +429,10 @@ impl Operator for HashAgg {
     }
 
     fn supply(&mut self, rows: StateRows, _cx: &mut OpContext) -> Result<()> {
+        if let Some(closer) = self.closer.as_mut().filter(|closer| closer.is_scanning()) {
+            closer.page = Some(rows);
+            return Ok(());
+        }
         if let (Some((asked, places)), Some(found)) = (self.asked.take(), &rows.keys) {
             return self.merge(&asked, &places, &rows.rows, found);
         }
@@ -421,7 +442,7 @@ impl Operator for HashAgg {
         if rows.table == self.table.desc.id { self.load_groups(&rows.rows) } else { self.load_values(&rows) }
     }
 
-    fn barrier(&mut self, barrier: &Barrier, _cx: &mut OpContext) -> Result<()> {
+    fn barrier(&mut self, barrier: &Barrier, cx: &mut OpContext) -> Result<()> {
         if barrier.kind == BarrierKind::Initial {
             return Ok(());
         }
@@ -431,6 +452,7 @@ impl Operator for HashAgg {
         if self.is_global() && self.keys.record(0)[FLAGS] & EMITTED == 0 {
             self.capture(&[0]);
         }
+        self.closer.iter_mut().try_for_each(|closer| closer.advance(&cx.watermarks))?;
         self.waiting.close();
         self.phase = Phase::Emitting { next: 0, checkpoint: barrier.is_checkpoint() };
         Ok(())
@@ -441,8 +463,8 @@ impl Operator for HashAgg {
         Ok(())
     }
 
-    fn expire(&mut self, rule: &ExpiryRule<'_>) -> Result<()> {
-        if rule.table() == self.table.desc.id { self.forget_expired(rule) } else { Ok(()) }
+    fn expire(&mut self, rule: &ExpiryRule<'_>) -> Result<bool> {
+        self.expire_groups(rule)
     }
 
     fn state_rows(&self) -> usize {

@@ -479,13 +479,11 @@ impl Operator for HashJoin {
         self.keep((self.keys.len() as f64 * bytes as f64 / held as f64) as usize)
     }
 
-    fn expire(&mut self, rule: &ExpiryRule<'_>) -> Result<()> {
-        let Some(side) = self.sides.iter_mut().find(|side| side.table().desc.id == rule.table()) else { return Ok(()) };
-        let emptied = side.expire(&mut self.keys, rule)?;
-        self.vacant.extend(emptied);
-        self.drop_vacant_keys();
-        self.keys.compact(|record| record[HEADS] != 0);
-        Ok(())
+    fn expire(&mut self, rule: &ExpiryRule<'_>) -> Result<bool> {
+        for side in self.sides.iter_mut().filter(|side| side.table().desc.id == rule.table()) {
+            self.vacant.extend(side.expire(&mut self.keys, rule)?);
+        }
+        Ok(self.known.all())
     }
 
     fn state_rows(&self) -> usize {

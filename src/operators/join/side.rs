@@ -204,7 +204,7 @@ impl Side {
         Ok(heads)
     }
 
-    /// Forgets the rows that have expired. Returns the keys that have lost their last row on this side.
+    /// Removes the rows that have expired. Returns the keys that have lost their last row on this side.
     pub fn expire(&mut self, keys: &mut KeyTable, rule: &ExpiryRule<'_>) -> Result<Vec<u32>> {
         let mut gone = self.rows.live_rows();
         let mut expired = rule.select(gone.len(), true, &|column| self.rows.gather(column, &gone))?.into_iter();
@@ -217,7 +217,7 @@ impl Side {
         if let Some(unique) = &mut self.unique {
             gone.iter().for_each(|row| unique.index.remove(unique.hashes[*row as usize], *row));
         }
-        self.rows.discard(&gone);
+        gone.iter().for_each(|row| self.rows.set_weight(*row, 0));
         for slot in &slots {
             let (mut row, mut previous) = (self.head(keys.record(*slot)), NIL);
             while row != NIL {

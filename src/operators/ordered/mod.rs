@@ -266,13 +266,11 @@ impl Operator for Ordered {
         self.partitions.keep((self.partitions.partitions() as f64 * bytes as f64 / held as f64) as usize)
     }
 
-    fn expire(&mut self, rule: &ExpiryRule<'_>) -> Result<()> {
-        if !self.partitions.expire(rule)?.is_empty()
-            && let Shape::Groups(groups) = &mut self.shape
-        {
+    fn expire(&mut self, rule: &ExpiryRule<'_>) -> Result<bool> {
+        if let Shape::Groups(groups) = &mut self.shape {
             groups.renumbered();
         }
-        Ok(())
+        self.partitions.expire(rule)
     }
 
     fn state_rows(&self) -> usize {

@@ -151,22 +151,18 @@ impl Partitions {
         Ok(())
     }
 
-    /// Forgets the rows that have expired. Returns the partitions that lost some.
-    pub fn expire(&mut self, rule: &ExpiryRule<'_>) -> Result<Vec<u32>> {
-        let mut gone = self.lists.concat();
-        let mut expired = rule.select(gone.len(), true, &|column| self.rows.gather(column, &gone))?.into_iter();
-        gone.retain(|_| expired.next() == Some(true));
-        self.rows.discard(&gone);
-        gone.iter().for_each(|row| self.keys[*row as usize] = None);
-        let mut shortened = Vec::new();
-        for (list, slot) in self.lists.iter_mut().zip(0..) {
-            let before = list.len();
-            list.retain(|row| self.rows.is_live(*row));
-            shortened.extend((list.len() < before).then_some(slot));
+    /// See [`crate::Operator::expire`].
+    pub fn expire(&mut self, rule: &ExpiryRule<'_>) -> Result<bool> {
+        let all = self.lists.concat();
+        let mut expired = rule.select(all.len(), true, &|column| self.rows.gather(column, &all))?.into_iter();
+        for (list, slot) in self.lists.iter_mut().zip(0..).filter(|(list, _)| !list.is_empty()) {
+            for row in list.extract_if(.., |_| expired.next() == Some(true)) {
+                self.rows.set_weight(row, 0);
+                self.left.push(row);
+            }
+            self.vacant.extend(list.is_empty().then_some(slot));
         }
-        self.vacant.extend(&shortened);
-        self.drop_vacant();
-        Ok(shortened)
+        Ok(self.known.all())
     }
 
     /// For each partition, the bytes at the start of its rows' keys that are the same in all.
@@ -411,12 +407,6 @@ impl Partitions {
         for row in self.left.drain(..) {
             self.keys[row as usize] = None;
         }
-        self.drop_vacant();
-        self.known.checkpointed();
-        Ok(writes)
-    }
-
-    fn drop_vacant(&mut self) {
         for slot in std::mem::take(&mut self.vacant) {
             let record = self.slots.record_mut(slot);
             // It may have become vacant twice, or have got rows again.
@@ -428,6 +418,8 @@ impl Partitions {
             }
         }
         self.slots.compact(|record| record[USED] == 1);
+        self.known.checkpointed();
+        Ok(writes)
     }
 
     /// Number of partitions held.

@@ -173,17 +173,6 @@ impl RowArena {
         self.columns.iter_mut().for_each(Column::compact);
     }
 
-    /// Frees rows at once and notes no change. Only when nothing has changed since the last checkpoint.
-    pub fn discard(&mut self, rows: &[u32]) {
-        for row in rows {
-            (self.weights[*row as usize], self.flags[*row as usize]) = (0, 0);
-            self.columns.iter_mut().for_each(|c| c.clear(*row));
-        }
-        self.free.extend_from_slice(rows);
-        self.live -= rows.len();
-        self.columns.iter_mut().for_each(Column::compact);
-    }
-
     /// Keeps these rows, which get the numbers 0, 1, ... in this order, and gives the memory of all others back. Only when nothing has changed since the
     /// last checkpoint.
     pub fn keep(&mut self, kept: &[u32]) -> Result<()> {

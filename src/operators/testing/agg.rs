@@ -32,7 +32,7 @@ impl Case {
                 call.multiset = Some(TableId(2 + i as u32));
             }
         }
-        Case { columns: columns.to_vec(), node: AggNode { group: group.to_vec(), calls, append_only, state: TableId(1) } }
+        Case { columns: columns.to_vec(), node: AggNode { group: group.to_vec(), calls, append_only, state: TableId(1), closes: None } }
     }
 
     pub fn tables(&self) -> Tables {

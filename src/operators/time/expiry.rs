@@ -1,8 +1,8 @@
 //! State cleanup: wraps an operator and removes the rows of its tables that no later input can touch.
 //!
-//! A sweep starts at a checkpoint, where the operator forgets the expired rows that it has in memory. From the next barrier on, the table is scanned in
-//! bounded steps and its expired rows get tombstones. The two need not agree, and a restart may interrupt a sweep: expired rows are harmless.
-//! A sweep costs as much as the live state, so it waits until enough rows have come, or enough time has passed, to pay for it.
+//! At a checkpoint the operator deletes the expired rows that it has in memory, so short-lived rows are never written. If memory does not hold the whole table,
+//! a sweep follows from the next barrier on: it scans the table in bounded steps and writes tombstones. A restart may interrupt it, since expired rows are harmless.
+//! Both cost as much as the live state, so they wait until enough rows have come, or enough time has passed, to pay for it.
 
 use super::barrier_micros;
 use super::derive::CompiledBound;
@@ -124,11 +124,16 @@ impl SweptTable {
             cx.is_changed = true;
         }
         if page.last {
-            let least = if self.watermark.is_some() { 0 } else { AGE_PAUSE_MICROS };
-            self.not_before = (now + (sweep.kept * PAUSE_MICROS_PER_ROW).max(least), rows_in + sweep.kept / 2);
+            let kept = sweep.kept;
+            self.pause(kept, now, rows_in);
             self.sweep = None;
         }
         Ok(())
+    }
+
+    fn pause(&mut self, kept: u64, now: u64, rows_in: u64) {
+        let least = if self.watermark.is_some() { 0 } else { AGE_PAUSE_MICROS };
+        self.not_before = (now + (kept * PAUSE_MICROS_PER_ROW).max(least), rows_in + kept / 2);
     }
 }
 
@@ -137,8 +142,8 @@ pub struct Expiring {
     inner: Box<dyn Operator>,
     tables: Vec<SweptTable>,
     page_rows: usize,
-    /// The barrier that is being passed.
-    closing: Option<BarrierKind>,
+    /// A barrier is being passed.
+    is_closing: bool,
     /// The table whose page was asked for.
     asked: Option<usize>,
     /// Rows that may still be read in this epoch.
@@ -155,10 +160,11 @@ impl Expiring {
             Ok(SweptTable { expiry, desc, watermark, bound: UNKNOWN, swept: UNKNOWN, sweep: None, oldest: UNKNOWN, not_before: (0, 0) })
         };
         let tables = expiries.into_iter().map(table).collect::<Result<_>>()?;
-        Ok(Expiring { inner, tables, page_rows: page_rows.max(1), closing: None, asked: None, budget: 0, rows_in: 0, now: 0 })
+        Ok(Expiring { inner, tables, page_rows: page_rows.max(1), is_closing: false, asked: None, budget: 0, rows_in: 0, now: 0 })
     }
 
-    fn begin_sweeps(&mut self, is_checkpoint: bool, cx: &mut OpContext) -> Result<()> {
+    /// The epoch's rows are not applied yet, so watermarks are those of the barrier before.
+    fn expire_due(&mut self, is_checkpoint: bool, cx: &mut OpContext) -> Result<()> {
         for table in self.tables.iter_mut().filter(|table| table.sweep.is_none()) {
             if table.due_at(self.rows_in).is_none_or(|due| due > self.now) {
                 continue;
@@ -168,8 +174,11 @@ impl Expiring {
                 continue;
             }
             (table.swept, table.oldest) = (table.bound, ENDED);
-            self.inner.expire(&ExpiryRule { expiry: &table.expiry, bound: table.swept })?;
-            table.sweep = Some(Sweep { position: None, kept: 0, is_new: true });
+            if self.inner.expire(&ExpiryRule { expiry: &table.expiry, bound: table.swept })? {
+                table.pause(self.inner.state_rows() as u64, self.now, self.rows_in);
+            } else {
+                table.sweep = Some(Sweep { position: None, kept: 0, is_new: true });
+            }
         }
         Ok(())
     }
@@ -198,16 +207,16 @@ impl Operator for Expiring {
 
     fn step(&mut self, cx: &mut OpContext) -> Result<Step> {
         if self.asked.take().is_none() {
-            match (self.inner.step(cx)?, self.closing) {
-                (Step::Done, Some(kind)) => self.begin_sweeps(kind == BarrierKind::Checkpoint, cx)?,
-                (step, _) => return Ok(step),
+            match self.inner.step(cx)? {
+                Step::Done if self.is_closing => {}
+                step => return Ok(step),
             }
         }
         if let Some(request) = self.next_page() {
             return Ok(Step::Need(vec![request]));
         }
         self.tables.iter_mut().flat_map(|table| &mut table.sweep).for_each(|sweep| sweep.is_new = false);
-        (self.closing, self.budget) = (None, 0);
+        (self.is_closing, self.budget) = (false, 0);
         Ok(Step::Done)
     }
 
@@ -219,15 +228,16 @@ impl Operator for Expiring {
     }
 
     fn barrier(&mut self, barrier: &Barrier, cx: &mut OpContext) -> Result<()> {
-        self.now = barrier_micros(barrier);
+        (self.now, self.is_closing) = (barrier_micros(barrier), barrier.kind != BarrierKind::Initial);
         for table in &mut self.tables {
-            let bound = match (&table.watermark, &table.expiry.bound) {
-                (None, ExpiryBound::Age(seconds)) => (self.now as i64).saturating_sub_unsigned(seconds * 1_000_000),
-                (watermark, _) => watermark.as_ref().map_or(Ok(UNKNOWN), |bound| bound.low(&cx.watermarks))?,
-            };
-            table.bound = table.bound.max(bound);
+            if let ExpiryBound::Age(seconds) = table.expiry.bound {
+                table.bound = (self.now as i64).saturating_sub_unsigned(seconds * 1_000_000);
+            }
         }
-        self.closing = Some(barrier.kind).filter(|kind| *kind != BarrierKind::Initial);
+        self.expire_due(barrier.is_checkpoint(), cx)?;
+        for table in &mut self.tables {
+            table.bound = table.bound.max(table.watermark.as_ref().map_or(Ok(UNKNOWN), |bound| bound.low(&cx.watermarks))?);
+        }
         self.budget += PAGES_PER_EPOCH * self.page_rows;
         self.inner.barrier(barrier, cx)
     }

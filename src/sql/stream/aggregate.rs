@@ -46,7 +46,7 @@ pub(crate) enum Calls {
 impl Calls {
     fn operator(&self, group: Vec<usize>) -> Op {
         match self {
-            Calls::Hash(calls) => Op::Agg { group, calls: calls.clone() },
+            Calls::Hash(calls) => Op::Agg { group, calls: calls.clone(), closes: None },
             Calls::Group(calls) => Op::GroupAgg { group, calls: calls.clone() },
         }
     }

@@ -136,10 +136,11 @@ fn node(plan: &StreamPlan, depth: usize, lines: &mut Vec<String>) {
             format!("Project {}", items.join(", "))
         }
         Op::Select { columns } => format!("Select {}", names(&plan.inputs[0], columns)),
-        Op::Agg { group, calls } => {
+        Op::Agg { group, calls, closes } => {
             let calls: Vec<String> = calls.iter().map(|c| call_name(c, &plan.inputs[0])).collect();
             let group = if group.is_empty() { String::new() } else { format!(" by {}", names(&plan.inputs[0], group)) };
-            format!("HashAgg {}{group}", if calls.is_empty() { "distinct".to_string() } else { calls.join(", ") })
+            let closes = closes.map_or(String::new(), |at| format!(", emit on close by {}", name(plan, at)));
+            format!("HashAgg {}{group}{closes}", if calls.is_empty() { "distinct".to_string() } else { calls.join(", ") })
         }
         Op::Join(j) => join(j, plan),
         Op::Recursive { name } => format!("Recursive {name}"),
@@ -229,6 +230,7 @@ fn growth(table: &TableDesc, graph: &FragmentGraph) -> String {
     let of_node = |kind: &NodeKind| match kind {
         NodeKind::DynamicFilter(filter) if matches!(filter.bound, FilterBound::Clock(_)) => Some("bounded by the clock"),
         NodeKind::DynamicFilter(_) => Some("bounded by the watermark"),
+        NodeKind::HashAgg(agg) if agg.closes.is_some() => Some("bounded by the watermark"),
         NodeKind::Sink(_) => Some("bounded by delivery"),
         NodeKind::Watermark(_) => Some("bounded by the splits"),
         NodeKind::LateRows(_) => Some("bounded"),

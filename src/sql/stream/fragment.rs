@@ -6,14 +6,15 @@
 use super::ordered::{Order, TopOp};
 use super::plan::{Call, Dist, JoinOp, Op, StreamPlan, column_expr};
 use super::recursion::{Step, StepOp};
+use super::time::bounds::closing_bound;
 use super::{ERRORS_TABLE, MAIN_TABLE};
 use crate::statement::NEW_RELATION;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use eddyline_expr::aggregates;
 use eddyline_expr::windows::CompiledWindow;
 use eddyline_protocol::plan::{
-    AggCall, AggFunction, AggNode, AsOfNode, ExpandNode, Expiry, GroupAggNode, JoinNode, JoinSide, MaterializeMode, MaterializeNode,
-    OrderedRows, Parallelism, RecursionNode, RecursionStep, StepKind, TopNode, WindowNode,
+    AggCall, AggNode, AsOfNode, ExpandNode, Expiry, GroupAggNode, JoinNode, JoinSide, MaterializeMode, MaterializeNode, OrderedRows,
+    Parallelism, RecursionNode, RecursionStep, StepKind, TopNode, WindowNode,
 };
 use eddyline_protocol::report::{ERRORS_KEY, errors_schema};
 use eddyline_protocol::table::KeyColumn;
@@ -166,8 +167,8 @@ impl Builder {
                 let exprs = columns.iter().map(|c| column_expr(*c, &input[*c])).collect::<Result<_>>()?;
                 self.chain(plan, NodeKind::Project { exprs })
             }
-            Op::Agg { group, calls } => {
-                let node = self.agg(plan, group, calls)?;
+            Op::Agg { group, calls, .. } => {
+                let node = AggNode { closes: closing_bound(plan), ..self.agg(plan, group, calls)? };
                 self.chain(plan, NodeKind::HashAgg(Box::new(node)))
             }
             Op::GroupAgg { group, calls } => {
@@ -280,10 +281,9 @@ impl Builder {
         fields.push(Field::new("_count", DataType::Int64, false));
         let mut nodes = Vec::new();
         for (index, call) in calls.iter().enumerate() {
-            let extreme = matches!(call.function, AggFunction::Min | AggFunction::Max) && !input.append_only;
             let argument = call.argument.map(|a| &input.schema[a]);
             let multiset = match argument {
-                Some(value) if call.distinct || extreme => {
+                Some(value) if call.keeps_values(input.append_only) => {
                     let mut fields = groups.clone();
                     fields.push(value.clone().with_name("value"));
                     fields.push(Field::new("_weight", DataType::Int64, false));
@@ -306,7 +306,7 @@ impl Builder {
             nodes.push(node);
         }
         let state = self.table("agg", fields, key, distribution);
-        Ok(AggNode { group: group.to_vec(), calls: nodes, append_only: input.append_only, state })
+        Ok(AggNode { group: group.to_vec(), calls: nodes, append_only: input.append_only, state, closes: None })
     }
 
     /// The state of rows in order: the input's columns and how often each row is there.

@@ -19,6 +19,7 @@ use eddyline_expr::bound::RelationSource;
 use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::guard::guarded;
 use eddyline_expr::processing_time::PROCTIME;
+use eddyline_expr::time_frames::session_of;
 use eddyline_expr::walk::Walk;
 use eddyline_protocol::plan::{AggFunction, Expr, UnnestNode};
 use eddyline_protocol::{Catalog, RelationKind};
@@ -83,6 +84,10 @@ impl Lower<'_> {
             LogicalPlan::Values(values) => constant_rows(values),
             LogicalPlan::Unnest(unnest) => self.unnest(unnest, need_key),
             LogicalPlan::Limit(limit) => self.limit(limit, need_key).and_then(|plan| self.closed(plan)),
+            // Every new row changes its whole session. What reads the sessions closes them, with fewer rows.
+            LogicalPlan::Window(window) if window.window_expr.iter().any(|call| session_of(&call.clone().unalias()).is_some()) => {
+                self.window(window, need_key)
+            }
             LogicalPlan::Window(window) => self.window(window, need_key).and_then(|plan| self.closed(plan)),
             LogicalPlan::Sort(sort) if sort.fetch.is_none() => {
                 self.notices.push("ORDER BY in a view has no effect: order the SELECT that reads it".to_string());

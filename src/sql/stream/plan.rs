@@ -64,6 +64,8 @@ pub(crate) enum Op {
     Agg {
         group: Vec<usize>,
         calls: Vec<Call>,
+        /// The group, by its position, whose watermark ends it. Only then is it emitted.
+        closes: Option<usize>,
     },
     /// Groups, and calls over all rows of a group.
     GroupAgg {
@@ -119,6 +121,11 @@ pub(crate) struct Call {
 }
 
 impl Call {
+    /// Whether it keeps every distinct value of a group.
+    pub(crate) fn keeps_values(&self, append_only: bool) -> bool {
+        self.argument.is_some() && (self.distinct || matches!(self.function, AggFunction::Min | AggFunction::Max) && !append_only)
+    }
+
     /// The call over columns that stand `by` further.
     pub(crate) fn moved(self, by: usize) -> Call {
         Call { argument: self.argument.map(|a| a + by), filter: self.filter.map(|f| f + by), ..self }

@@ -98,7 +98,7 @@ impl Line<'_> {
             }
             Op::Select { columns } => of_columns(&plan.inputs[0], &columns)?,
             // Rows that may not repeat need no DISTINCT.
-            Op::Agg { group, calls } if calls.is_empty() && self.distinct => of_columns(&plan.inputs[0], &group)?,
+            Op::Agg { group, calls, .. } if calls.is_empty() && self.distinct => of_columns(&plan.inputs[0], &group)?,
             Op::Expand { mut lists } => {
                 lists.iter_mut().for_each(|l| l.push(round.clone()));
                 StepOp::Linear(NodeKind::Expand(ExpandNode { lists }))

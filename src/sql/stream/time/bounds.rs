@@ -57,7 +57,12 @@ fn derived(plan: &StreamPlan, inputs: &[ColumnBounds]) -> ColumnBounds {
         let passes = |at: &usize| rows.partition.contains(at) || time == Some(*at);
         (0..plan.schema.len()).map(|at| first.get(at).cloned().flatten().filter(|_| passes(&at))).collect::<ColumnBounds>()
     };
+    // Rows wait by one column, so only what follows from that column keeps its promise.
+    let held = |bounds: ColumnBounds, by: usize| {
+        bounds.iter().map(|bound| bound.clone().filter(|bound| follows(bound, bounds[by].as_ref()))).collect()
+    };
     match &plan.op {
+        Op::Agg { group, closes: Some(by), .. } => held(picked(group), *by),
         Op::Filter { .. } | Op::Exchange { .. } => first.clone(),
         Op::Select { columns } | Op::Agg { group: columns, .. } | Op::GroupAgg { group: columns, .. } => picked(columns),
         Op::Project { exprs } => exprs.iter().map(computed).collect(),
@@ -83,10 +88,7 @@ fn derived(plan: &StreamPlan, inputs: &[ColumnBounds]) -> ColumnBounds {
         }
         Op::Join(join) => joined(plan, join, inputs),
         Op::TemporalJoin(join) => picked(&join.output),
-        // Rows wait by one column, so only what follows from that column keeps its promise.
-        Op::DynamicFilter(filter) if matches!(filter.kind, FilterKind::Close) => {
-            first.iter().map(|bound| bound.clone().filter(|bound| follows(bound, first[filter.column].as_ref()))).collect()
-        }
+        Op::DynamicFilter(filter) if matches!(filter.kind, FilterKind::Close) => held(first.clone(), filter.column),
         _ => Vec::new(),
     }
 }
@@ -207,6 +209,16 @@ fn join_state(plan: &StreamPlan, join: &JoinOp, inputs: &[ColumnBounds]) -> Vec<
     [0, 1].into_iter().filter_map(of_side).collect()
 }
 
+/// The column by which the top operator of a plan holds rows until they are final, and its watermark in the input.
+pub(crate) fn closing_bound(plan: &StreamPlan) -> Option<(usize, TimeBound)> {
+    let (column, input) = match &plan.op {
+        Op::Agg { group, closes, .. } => (*closes).map(|at| (at, group[at]))?,
+        Op::DynamicFilter(filter) if matches!(filter.kind, FilterKind::Close) => (filter.column, filter.column),
+        _ => return None,
+    };
+    Some((column, watermarks(&plan.inputs[0]).swap_remove(input)?))
+}
+
 /// What the top operator of a plan can clean.
 pub(crate) fn state_bounds(plan: &StreamPlan) -> Vec<StateBound> {
     let inputs: Vec<ColumnBounds> = plan.inputs.iter().map(watermarks).collect();
@@ -219,7 +231,7 @@ pub(crate) fn state_bounds(plan: &StreamPlan) -> Vec<StateBound> {
     };
     let found = match &plan.op {
         Op::Join(join) => return join_state(plan, join, &inputs),
-        Op::Agg { group, .. } => group.iter().enumerate().find_map(|(column, at)| whole(column, &first[*at])),
+        Op::Agg { group, closes: None, .. } => group.iter().enumerate().find_map(|(column, at)| whole(column, &first[*at])),
         Op::GroupAgg { group, .. } => partitions(group),
         Op::Top(top) => partitions(&top.rows.partition),
         Op::Window { rows, reach, .. } => {

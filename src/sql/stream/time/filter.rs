@@ -1,6 +1,6 @@
 //! Comparisons with a bound that moves: with `now()`, with a scalar subquery, and with the watermark that closes windows.
 
-use super::bounds::{follows, watermarks};
+use super::bounds::{closing_bound, follows, watermarks};
 use super::inputs::marked_inputs;
 use super::monotone::{first_column, is_now, rises_with_now, shifted};
 use crate::stream::fragment::{Builder, Open, dispatch};
@@ -19,7 +19,7 @@ use eddyline_expr::guard::guarded;
 use eddyline_expr::intervals;
 use eddyline_expr::operators::Arithmetic;
 use eddyline_expr::walk::Walk;
-use eddyline_protocol::plan::{DynamicFilterNode, Expr, FilterBound, Parallelism};
+use eddyline_protocol::plan::{DynamicFilterNode, Expr, FilterBound, Parallelism, TimeStep};
 use eddyline_protocol::{Dispatch, EdgeFrom, Head, NodeKind};
 use eddyline_types::{Error, Result, SqlState, key};
 
@@ -186,7 +186,7 @@ impl Lower<'_> {
     }
 
     /// With EMIT ON WINDOW CLOSE, holds the rows of an operator back until they are final, if a watermark tells when that is.
-    pub(crate) fn closed(&self, plan: StreamPlan) -> Result<StreamPlan> {
+    pub(crate) fn closed(&self, mut plan: StreamPlan) -> Result<StreamPlan> {
         if !self.closes || plan.append_only {
             return Ok(plan);
         }
@@ -198,10 +198,18 @@ impl Lower<'_> {
         let bounds = watermarks(&plan);
         let kept = |at: &usize| bounds.iter().flatten().filter(|bound| follows(bound, bounds[*at].as_ref())).count();
         let candidates = (0..bounds.len()).filter(|at| bounds[*at].is_some() && !plan.schema[*at].data_type().is_nested());
-        match candidates.rev().max_by_key(kept) {
-            Some(column) => dynamic_filter(plan, FilterOp { column, op: Operator::Lt, kind: FilterKind::Close, bypass: None }, None),
-            None => Ok(plan),
+        let Some(column) = candidates.rev().max_by_key(kept) else { return Ok(plan) };
+        // An aggregate looks at all its groups whenever the bound moves, which that of a window does rarely.
+        let is_stepwise =
+            bounds[column].iter().flat_map(|bound| &bound.0).all(|term| term.steps.iter().any(|step| matches!(step, TimeStep::Map(..))));
+        if let Op::Agg { calls, closes, .. } = &mut plan.op
+            && is_stepwise
+            && !calls.iter().any(|call| call.keeps_values(plan.inputs[0].append_only))
+        {
+            *closes = Some(column);
+            return Ok(StreamPlan { append_only: true, ..plan });
         }
+        dynamic_filter(plan, FilterOp { column, op: Operator::Lt, kind: FilterKind::Close, bypass: None }, None)
     }
 }
 
@@ -245,9 +253,7 @@ impl Builder {
         };
         let bound = match &filter.kind {
             FilterKind::Clock(expr) => FilterBound::Clock(expr.clone()),
-            FilterKind::Close => {
-                FilterBound::Watermark(watermarks(input).swap_remove(filter.column).ok_or_else(|| Error::internal("a watermark was lost"))?)
-            }
+            FilterKind::Close => FilterBound::Watermark(closing_bound(plan).ok_or_else(|| Error::internal("a watermark was lost"))?.1),
             FilterKind::Subquery => {
                 let rows = self.feed(if let Op::Exchange { .. } = input.op { &input.inputs[0] } else { input })?;
                 let value = self.feed(&plan.inputs[1])?;

@@ -3,8 +3,7 @@
 //! Inputs whose watermarks meet in a window or a join form a group. An idle member follows the others, and sets aside what it gets below that.
 //! Inputs that only meet in a plain union or join stay apart: nothing there would justify a late row.
 
-use super::bounds::{state_bounds, watermarks};
-use super::filter::FilterKind;
+use super::bounds::{closing_bound, state_bounds, watermarks};
 use crate::bind::parse_stored_expr;
 use crate::encode::encode_expr;
 use crate::statement::NEW_RELATION;
@@ -83,10 +82,8 @@ pub(crate) fn group_inputs(tree: &mut StreamPlan) {
     }
     let mut groups: Vec<BTreeSet<u32>> = Vec::new();
     visit(tree, &mut |node| {
-        let mut used: Vec<TimeBound> = state_bounds(node).into_iter().map(|state| state.bound).collect();
-        if let Op::DynamicFilter(filter) = &node.op {
-            used.extend(matches!(filter.kind, FilterKind::Close).then(|| watermarks(&node.inputs[0]).swap_remove(filter.column)).flatten());
-        }
+        let used: Vec<TimeBound> =
+            state_bounds(node).into_iter().map(|state| state.bound).chain(closing_bound(node).map(|(_, bound)| bound)).collect();
         let own: BTreeSet<u32> = used.iter().flat_map(|bound| &bound.0).map(|term| term.origin).collect();
         let merged = groups.extract_if(.., |group| !group.is_disjoint(&own)).flatten().chain(own.clone()).collect();
         groups.push(merged);
