@@ -157,3 +157,12 @@ def test_offsets_and_months_of_windows(server):
         ("HOP(taps, ts, INTERVAL '1 month', INTERVAL '2 months', INTERVAL '-1 day')", [("2024-01-31 00:00", "2024-03-31 00:00"), ("2024-02-29 00:00", "2024-04-30 00:00")]),
     ]:
         assert server.rows(f"SELECT left(window_start::text, 16), left(window_end::text, 16) FROM {windows} ORDER BY 1") == expected
+
+
+def test_definitions_over_windows_and_lookups_follow_a_rename(server):
+    server.run(TAPS, "CREATE TABLE cards (k INT PRIMARY KEY)", "INSERT INTO taps VALUES (1, 2, now())", "INSERT INTO cards VALUES (2)")
+    query = "SELECT taps.n, cards.k FROM TUMBLE(taps, taps.ts, ('1 minute')) JOIN cards FOR SYSTEM_TIME AS OF PROCTIME() ON taps.k = cards.k"
+    server.run(f"CREATE MATERIALIZED VIEW v AS {query}", "ALTER TABLE taps RENAME TO old_taps", "ALTER TABLE cards RENAME TO old_cards")
+    definition = server.rows("SHOW CREATE MATERIALIZED VIEW v")[0][-1]
+    server.run("DROP MATERIALIZED VIEW v", definition)
+    assert server.rows("SELECT * FROM v") == [("1", "2")]

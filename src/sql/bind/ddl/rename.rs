@@ -43,7 +43,7 @@ fn with_own_name(definition: &str, new: &str) -> Result<String> {
         },
         _ => None,
     });
-    let places = names.filter_map(|name| Some(Place { ident: name.0.last()?.as_ident()?.clone(), needs_alias: false })).collect();
+    let places = names.filter_map(|name| Some(Place { ident: name.0.last()?.as_ident()?.clone(), alias: OldAlias::None })).collect();
     let Some(statement) = parsed.first() else { return Ok(definition.to_owned()) };
     Ok(replaced(definition, &statement.positions, places, new))
 }
@@ -62,7 +62,7 @@ fn reading(reader: &Arc<Relation>, old: &Relation, new: &str) -> Result<(eddylin
     let sink = parsed.first().and_then(|p| if let Tree::Create(tree) = &p.tree { Some((p, tree)) } else { None });
     // CREATE SINK .. FROM name, or INTO name.
     let named = |name: Option<&ObjectName>| {
-        let place = Place { ident: name?.0.last()?.as_ident()?.clone(), needs_alias: false };
+        let place = Place { ident: name?.0.last()?.as_ident()?.clone(), alias: OldAlias::None };
         Some(replaced(&reader.definition, &sink?.0.positions, vec![place], new))
     };
     let is_target = reader.target_table() == Some(old.id);
@@ -87,8 +87,41 @@ fn reading(reader: &Arc<Relation>, old: &Relation, new: &str) -> Result<(eddylin
 /// Where a name stands.
 struct Place {
     ident: Ident,
-    /// Columns are qualified by it: the old name becomes an alias.
-    needs_alias: bool,
+    alias: OldAlias,
+}
+
+/// Where the old name goes, if columns may be qualified by it.
+#[derive(Clone, Copy)]
+enum OldAlias {
+    None,
+    Behind,
+    /// Behind the parenthesis that ends this many open ones, or the next pair: `TUMBLE(name, ..)`, `name FOR SYSTEM_TIME AS OF PROCTIME()`.
+    BehindParenthesis(usize),
+}
+
+/// The length of a text up to the end of that parenthesis.
+fn through_parenthesis(text: &str, mut open: usize) -> usize {
+    let mut quote = None;
+    for (at, sign) in text.char_indices() {
+        match sign {
+            _ if quote.is_some() => quote = quote.filter(|quote| *quote != sign),
+            '\'' | '"' => quote = Some(sign),
+            '(' => open += 1,
+            ')' if open <= 1 => return at + 1,
+            ')' => open -= 1,
+            _ => {}
+        }
+    }
+    text.len()
+}
+
+impl Found<'_> {
+    fn note(&mut self, parts: &[&Ident], alias: OldAlias) {
+        let in_schema = parts.len() < 2 || folded(parts[parts.len() - 2]) == self.schema;
+        if let Some(last) = parts.last().filter(|last| in_schema && folded(last) == self.name) {
+            self.places.push(Place { ident: (*last).clone(), alias });
+        }
+    }
 }
 
 struct Found<'a> {
@@ -110,11 +143,26 @@ impl Visitor for Found<'_> {
     }
 
     fn pre_visit_table_factor(&mut self, factor: &TableFactor) -> ControlFlow<()> {
-        if let TableFactor::Table { name, alias, args: None, .. } = factor {
-            let parts: Vec<&Ident> = name.0.iter().filter_map(|p| p.as_ident()).collect();
-            let in_schema = parts.len() < 2 || folded(parts[parts.len() - 2]) == self.schema;
-            if let Some(last) = parts.last().filter(|last| in_schema && folded(last) == self.name) {
-                self.places.push(Place { ident: (*last).clone(), needs_alias: alias.is_none() });
+        let TableFactor::Table { name, alias, args, version, .. } = factor else { return ControlFlow::Continue(()) };
+        let parts: Vec<&Ident> = name.0.iter().filter_map(|p| p.as_ident()).collect();
+        let unless_aliased = |place: OldAlias| if alias.is_none() { place } else { OldAlias::None };
+        let Some(args) = args else {
+            let is_lookup = version.as_ref().is_some_and(|version| version.to_string().to_lowercase().ends_with(" proctime()"));
+            self.note(&parts, unless_aliased(if is_lookup { OldAlias::BehindParenthesis(0) } else { OldAlias::Behind }));
+            return ControlFlow::Continue(());
+        };
+        let is_window = parts.last().is_some_and(|function| matches!(folded(function).as_str(), "tumble" | "hop" | "session"));
+        for (at, arg) in args.args.iter().enumerate().filter(|_| is_window) {
+            let path: Vec<&Ident> = match arg {
+                ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(ast::Expr::Identifier(name))) => vec![name],
+                ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(ast::Expr::CompoundIdentifier(path))) => path.iter().collect(),
+                _ => continue,
+            };
+            // The first argument is the table, and the others may be its columns.
+            if at == 0 {
+                self.note(&path, unless_aliased(OldAlias::BehindParenthesis(1)))
+            } else {
+                self.note(&path[..path.len() - 1], OldAlias::None)
             }
         }
         ControlFlow::Continue(())
@@ -122,7 +170,7 @@ impl Visitor for Found<'_> {
 }
 
 fn replaced(text: &str, positions: &crate::parse::Positions, places: Vec<Place>, new: &str) -> String {
-    let mut places: Vec<(usize, usize, bool)> = places
+    let places: Vec<(usize, usize, OldAlias)> = places
         .into_iter()
         .map(|place| {
             let start = positions.byte_of(place.ident.span.start);
@@ -130,19 +178,25 @@ fn replaced(text: &str, positions: &crate::parse::Positions, places: Vec<Place>,
                 Some(quote) => place.ident.value.replace(quote, &quote.to_string().repeat(2)).len() + 2,
                 None => place.ident.value.len(),
             };
-            (start, start + length, place.needs_alias)
+            (start, start + length, place.alias)
         })
         .collect();
-    places.sort_unstable();
-    let (mut out, mut last) = (String::with_capacity(text.len() + 32), 0);
-    for (start, end, needs_alias) in places {
+    let mut edits = Vec::new();
+    for (start, end, alias) in places {
         let Some(old) = text.get(start..end) else { continue };
+        let alias_at = match alias {
+            OldAlias::None => None,
+            OldAlias::Behind => Some(end),
+            OldAlias::BehindParenthesis(open) => Some(end + through_parenthesis(&text[end..], open)),
+        };
+        edits.push((start, end, quoted(new)));
+        edits.extend(alias_at.map(|at| (at, at, format!(" AS {old}"))));
+    }
+    edits.sort_unstable();
+    let (mut out, mut last) = (String::with_capacity(text.len() + 32), 0);
+    for (start, end, replacement) in edits {
         out.push_str(&text[last..start]);
-        out.push_str(&quoted(new));
-        if needs_alias {
-            out.push_str(" AS ");
-            out.push_str(old);
-        }
+        out.push_str(&replacement);
         last = end;
     }
     out.push_str(&text[last..]);
