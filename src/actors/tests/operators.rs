@@ -134,7 +134,7 @@ fn a_barrier_closes_the_levels_in_order() {
         let (mut chain, mut around) = (chain(&[1, 5]), surroundings().await);
         let barrier =
             Barrier { domain: DomainId(1), epoch: Epoch(2), prev: Epoch(1), term: 1, kind: BarrierKind::Checkpoint, mutation: None };
-        chain.barrier(&barrier, &mut around).await.unwrap();
+        chain.barrier(&barrier, Vec::new(), &mut around).await.unwrap();
         // The first level's row is repeated five times by the second, which then adds its own.
         assert_eq!(get(&around.figures.rows_out), 6);
     });

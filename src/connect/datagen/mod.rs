@@ -158,6 +158,7 @@ mod tests {
 
     pub(crate) fn spec(columns: &[(&str, DataType)], options: &[(&str, &str)]) -> ConnectorSpec {
         ConnectorSpec {
+            has_watermark: false,
             connector: "datagen".into(),
             options: options.iter().map(|(k, v)| (k.to_string(), v.to_string())).chain([("connector".into(), "datagen".into())]).collect(),
             format: "plain".into(),

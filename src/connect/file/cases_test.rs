@@ -22,6 +22,7 @@ pub(super) fn spec(path: &str, encode: &str, options: &[(&str, &str)], encode_op
     let mut all = map(&[("connector", "file"), ("path", path), ("settle", "0s"), ("poll_interval", "5ms")]);
     all.extend(map(options));
     ConnectorSpec {
+        has_watermark: false,
         connector: "file".into(),
         options: all,
         format: "plain".into(),

@@ -151,6 +151,7 @@ impl Driver {
 
     fn answer(&mut self, request: StateRequest, cx: &mut OpContext) {
         match request {
+            StateRequest::LoadShared(_) | StateRequest::Range { .. } => panic!("operators that act on time are tested in tests/event_time"),
             StateRequest::Load(table) => {
                 // In two parts, to see that an operator takes several.
                 let rows = self.tables.batch(table);

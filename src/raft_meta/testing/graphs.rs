@@ -66,9 +66,7 @@ pub(crate) fn graph(reads: &[ObjectId]) -> FragmentGraph {
                 id: FragmentId(n as u32 + 1),
                 parallelism: match &head {
                     Head::Backfill { edge, .. } => Parallelism::SameAs(*edge),
-                    Head::Source { .. } | Head::Dml { .. } | Head::Receive { .. } | Head::Join(_) | Head::Recursion(_) => {
-                        Parallelism::Default
-                    }
+                    _ => Parallelism::Default,
                 },
                 head,
                 head_id: OperatorId(n as u32 * 2 + 1),

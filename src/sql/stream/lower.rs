@@ -314,7 +314,7 @@ fn check_except(expr: &Logical, allowed: &str) -> Result<()> {
                 let of_time = matches!(name, "now" | "current_date" | "current_time" | "current_timestamp");
                 if of_time {
                     let instead = "A view can compare a column with it in WHERE or HAVING, as in ts > now() - INTERVAL '1 hour'.";
-                    Some(refused(&format!("{name}() in this place"), instead))
+                    Some(refused(&format!("{name}() outside a filter"), instead))
                 } else if name == PROCTIME {
                     Some(refused("proctime()", "Give the source or table a generated column: seen_at timestamptz AS proctime()."))
                 } else if f.func.signature().volatility == Volatility::Volatile {

@@ -88,7 +88,7 @@ const CASES: &[(&str, &str, &str, &str)] = &[
     (
         "CREATE MATERIALIZED VIEW v AS SELECT now() AS t, id FROM users",
         "0A000",
-        "now() in a materialized view or sink is not supported",
+        "now() outside a filter in a materialized view or sink is not supported",
         "",
     ),
     (
@@ -104,7 +104,12 @@ const CASES: &[(&str, &str, &str, &str)] = &[
         "",
     ),
     ("VERIFY MATERIALIZED VIEW users", "42809", "\"users\" is not a materialized view", "users"),
-    ("CREATE MATERIALIZED VIEW v AS SELECT name FROM users EMIT ON WINDOW CLOSE", "0A000", "EMIT ON WINDOW CLOSE is not supported", "EMIT"),
+    (
+        "CREATE MATERIALIZED VIEW v AS SELECT name FROM users EMIT ON WINDOW CLOSE",
+        "42P17",
+        "EMIT ON WINDOW CLOSE is not possible: no input of the query has a watermark",
+        "",
+    ),
     ("CREATE SINK s FROM users WITH (connector = 'table')", "22023", "a sink needs a connector", ""),
     ("CREATE SINK s FROM users WITH (connector = 'kafka')", "22023", "FORMAT PLAIN takes new rows only, and rows of this query change", ""),
     (

@@ -163,7 +163,7 @@ pub(crate) fn check_graph(graph: &eddyline_protocol::FragmentGraph) {
                 let state = graph.table(recursion.state).expect("the state table exists");
                 assert_eq!(state.schema.fields().len(), schema.fields().len() + 5 + usize::from(!recursion.distinct));
             }
-            Head::Source { .. } | Head::Dml { .. } | Head::Backfill { .. } => {}
+            _ => {}
         }
         for node in &fragment.chain {
             match &node.kind {
@@ -209,6 +209,10 @@ pub(crate) fn check_graph(graph: &eddyline_protocol::FragmentGraph) {
                 }
                 NodeKind::Expand(expand) => assert!(expand.lists.iter().all(|l| l.len() == node.schema.fields().len())),
                 NodeKind::Unnest(u) => assert_eq!(u.columns.len() + usize::from(u.numbered), node.schema.fields().len()),
+                NodeKind::AsOfJoin(join) => assert_eq!(node.schema.fields().len(), schema.fields().len() + join.values.len()),
+                NodeKind::Watermark(_) | NodeKind::LateRows(_) | NodeKind::DeriveWatermarks(_) | NodeKind::DynamicFilter(_) => {
+                    assert_eq!(types(&node.schema), types(&schema));
+                }
                 NodeKind::RowId | NodeKind::Sink { .. } => {}
             }
             schema = node.schema.clone();
