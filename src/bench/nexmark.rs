@@ -24,7 +24,7 @@ const STALL: Duration = Duration::from_secs(60);
 /// Rows of a preloaded chunk.
 const CHUNK_ROWS: usize = 4096;
 
-/// Name, tables read, text.
+/// Name, tables as often as they are read, text.
 type Query = (&'static str, &'static [&'static str], &'static str);
 
 const QUERIES: &[Query] = &[
@@ -33,8 +33,8 @@ const QUERIES: &[Query] = &[
     ("q2", &["bid"], include_str!("../../benches/nexmark/q2.sql")),
     ("q3", &["auction", "person"], include_str!("../../benches/nexmark/q3.sql")),
     ("q4", &["auction", "bid"], include_str!("../../benches/nexmark/q4.sql")),
-    ("q5", &["bid"], include_str!("../../benches/nexmark/q5.sql")),
-    ("q7", &["bid"], include_str!("../../benches/nexmark/q7.sql")),
+    ("q5", &["bid", "bid"], include_str!("../../benches/nexmark/q5.sql")),
+    ("q7", &["bid", "bid"], include_str!("../../benches/nexmark/q7.sql")),
     ("q8", &["person", "auction"], include_str!("../../benches/nexmark/q8.sql")),
     ("q9", &["auction", "bid"], include_str!("../../benches/nexmark/q9.sql")),
     ("q11", &["bid"], include_str!("../../benches/nexmark/q11.sql")),
@@ -198,16 +198,17 @@ async fn sources(args: &Args, query: &Query, client: &Client) -> Result<u64> {
     }
     let watermark = if args.closing { ", WATERMARK FOR date_time AS date_time - INTERVAL '4 seconds'" } else { "" };
     for (table, columns) in TABLES.iter().filter(|(t, _)| query.1.contains(t)) {
+        let readers = query.1.iter().filter(|read| *read == table).count() as u64;
         let options = if let Some(folder) = &args.input {
             format!("connector = 'file', path = '{folder}/{table}.parquet', bounded = {}) FORMAT PLAIN ENCODE PARQUET", args.closing)
         } else if args.preload {
             let kind = kind(table);
             let chunks = eddyline_connect::nexmark::chunks(kind, args.events, CHUNK_ROWS).map_err(|e| anyhow!("{e}"))?;
-            rows += kind.count_in(args.events);
+            rows += readers * kind.count_in(args.events);
             eddyline_connect::preload::put(table, chunks);
             format!("connector = 'preload', preload.name = '{table}', preload.split.num = '{splits}') FORMAT PLAIN ENCODE NATIVE")
         } else {
-            rows += kind(table).count_in(args.events);
+            rows += readers * kind(table).count_in(args.events);
             format!(
                 "connector = 'nexmark', nexmark.table.type = '{table}', nexmark.event.num = '{}', nexmark.split.num = '{splits}') FORMAT PLAIN ENCODE NATIVE",
                 args.events

@@ -23,12 +23,12 @@ def value(server, query):
 
 
 def windows(server):
-    """50 M events over 1 M keys, 1 M in each minute of event time. One line for each tenth."""
+    """50 M events over 1 M keys, 1 M in each minute of event time, read at 500,000 a second. One line for each tenth."""
     events = 50_000_000
     fields = f"fields.n.kind = 'sequence', fields.n.start = 0, fields.n.end = {events - 1}, fields.k.min = 0, fields.k.max = 999999"
     server.run(
         "CREATE SOURCE events (n BIGINT, k BIGINT, ts TIMESTAMPTZ AS to_timestamp(n * 6 / 100000), WATERMARK FOR ts AS ts - INTERVAL '5 seconds') "
-        f"WITH (connector = 'datagen', datagen.split.num = 2, datagen.rows.per.second = 100000000, {fields}) FORMAT PLAIN ENCODE JSON",
+        f"WITH (connector = 'datagen', datagen.split.num = 2, datagen.rows.per.second = 500000, {fields}) FORMAT PLAIN ENCODE JSON",
         "CREATE SINK counts AS SELECT window_start, k, count(*) FROM TUMBLE(events, ts, INTERVAL '1 minute') GROUP BY 1, 2 "
         "EMIT ON WINDOW CLOSE WITH (connector = 'blackhole')",
     )
@@ -83,7 +83,7 @@ def subquery(server):
 
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as folder:
-        started = Server(folder)
+        started = Server(folder, EDDYLINE_MEMORY_LIMIT="1GiB")
         try:
             {"windows": windows, "expiry": expiry, "subquery": subquery}[sys.argv[1]](started)
         finally:
