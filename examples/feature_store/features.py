@@ -76,11 +76,11 @@ async def main():
 
     # The last hour shrinks by itself.
     recent, deadline = "SELECT sum(purchases) FROM last_hour", time.monotonic() + 60
-    print("last hour:", await client.fetchval(recent), "purchases")
+    print("last hour:", int(await client.fetchval(recent)), "purchases")
     while await client.fetchval(recent) != EVENTS // 2:
         assert time.monotonic() < deadline
         await asyncio.sleep(0.5)
-    print("a little later:", await client.fetchval(recent))
+    print("a little later:", int(await client.fetchval(recent)))
 
     await client.close()
 

@@ -137,7 +137,7 @@ pub struct OperatorDetail {
     pub busy_micros: u64,
     pub state_rows: u64,
     pub state_bytes: u64,
-    #[serde(deserialize_with = "since::<12, _, _>", serialize_with = "added_in::<12, _, _>")]
+    #[serde(deserialize_with = "since::<13, _, _>", serialize_with = "added_in::<13, _, _>")]
     pub watermarks: Vec<WatermarkStatus>,
 }
 

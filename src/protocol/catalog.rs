@@ -197,7 +197,7 @@ pub struct ConnectorSpec {
     #[serde(deserialize_with = "crate::codec::since::<2, _, _>")]
     pub key: Vec<usize>,
     /// The relation has a watermark: its readers report each split's progress, also while nothing arrives.
-    #[serde(deserialize_with = "crate::codec::since::<12, _, _>", serialize_with = "crate::codec::added_in::<12, _, _>")]
+    #[serde(deserialize_with = "crate::codec::since::<13, _, _>", serialize_with = "crate::codec::added_in::<13, _, _>")]
     pub has_watermark: bool,
 }
 
@@ -432,7 +432,7 @@ pub struct Relation {
     #[serde(deserialize_with = "crate::codec_1::needs_migration", serialize_with = "crate::codec::added_in::<11, _, _>")]
     pub needs_migration: bool,
     /// Its watermarks and retention period.
-    #[serde(deserialize_with = "crate::codec::since::<12, _, _>", serialize_with = "crate::codec::added_in::<12, _, _>")]
+    #[serde(deserialize_with = "crate::codec::since::<13, _, _>", serialize_with = "crate::codec::added_in::<13, _, _>")]
     pub time: crate::plan::EventTime,
 }
 

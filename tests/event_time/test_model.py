@@ -24,7 +24,7 @@ COLUMNS = {"a": "n INT, k INT, v INT", "b": "n INT, k INT, v INT", "c": "k INT P
 
 def plain(rows):
     """Rows as a bag, with times in seconds."""
-    seconds = lambda cell: cell.replace(tzinfo=datetime.UTC).timestamp() if isinstance(cell, datetime.datetime) else cell  # noqa: E731
+    seconds = lambda cell: cell.replace(tzinfo=datetime.UTC).timestamp() if isinstance(cell, datetime.datetime) else cell
     return Counter(tuple(None if cell is None else float(seconds(cell)) for cell in row) for row in rows)
 
 

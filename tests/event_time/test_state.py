@@ -34,7 +34,7 @@ def test_state_below_the_watermark_leaves_memory_and_the_store(server, query):
     server.run(TAPS)
     assert set(growth(server, query)) == {"bounded"}
     server.run(f"CREATE MATERIALIZED VIEW v AS {query}", "INSERT INTO taps SELECT n, n % 5, to_timestamp(n) FROM generate_series(1, 5000) n")
-    is_small = lambda rows: int(rows[0][0]) < 100  # noqa: E731
+    is_small = lambda rows: int(rows[0][0]) < 100
     server.expect(IN_MEMORY, is_small)
     # A restart loads small tables whole, so it shows what the store still has.
     time.sleep(0.5)

@@ -212,7 +212,7 @@ def test_a_sink_gets_each_window_once_across_kills(server, broker):
         time.sleep(1.4)
         server.kill()
         server.start()
-    windows = lambda: sorted((row["e"], row["count"]) for row in (json.loads(value) for _, value in broker.read(topic)))  # noqa: E731
+    windows = lambda: sorted((row["e"], row["count"]) for row in (json.loads(value) for _, value in broker.read(topic)))
     until(windows, [(end, 100) for end in range(10, 6001, 10)])
 
 

@@ -102,8 +102,8 @@ async fn declared_types_and_the_zone_of_a_view_are_stored() {
 
 #[tokio::test]
 async fn watermarks_open_windows_and_timers_are_stored() {
-    let dir = copy_of("time/codec-12");
-    check(&Server::start(dir.path()), "time", "codec-12").await;
+    let dir = copy_of("time/codec-13");
+    check(&Server::start(dir.path()), "time", "codec-13").await;
 }
 
 #[tokio::test]

@@ -19,7 +19,7 @@ pub struct AggNode {
     /// call as [`AggCall::state_fields`] gives them. A row is there while its group has rows (or, for the global group, always).
     pub state: TableId,
     /// EMIT ON WINDOW CLOSE: a position among the group columns, and its watermark. Each group is emitted once, when that has passed it. No call has a multiset.
-    #[serde(deserialize_with = "crate::codec::since::<12, _, _>", serialize_with = "crate::codec::added_in::<12, _, _>")]
+    #[serde(deserialize_with = "crate::codec::since::<13, _, _>", serialize_with = "crate::codec::added_in::<13, _, _>")]
     pub closes: Option<(usize, super::TimeBound)>,
 }
 

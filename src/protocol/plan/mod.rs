@@ -62,7 +62,7 @@ pub struct FragmentGraph {
     /// Rows that failed to evaluate: see [`crate::report`].
     pub errors_table: TableId,
     /// State tables that are cleaned as time passes.
-    #[serde(deserialize_with = "since::<12, _, _>", serialize_with = "added_in::<12, _, _>")]
+    #[serde(deserialize_with = "since::<13, _, _>", serialize_with = "added_in::<13, _, _>")]
     pub expiries: Vec<Expiry>,
 }
 
@@ -120,9 +120,9 @@ pub enum Head {
     /// `columns` are the columns of the upstream's table that are wanted, in order. `progress` has rows `(vnode int32 key, position binary, done bool)`.
     Backfill { edge: EdgeId, upstream: ObjectId, table: TableId, columns: Vec<usize>, progress: TableId },
     /// A comparison with a scalar subquery; port 0 has the rows, port 1 the value.
-    DynamicFilter(#[serde(serialize_with = "needs::<12, _, _>")] Box<DynamicFilterNode>),
+    DynamicFilter(#[serde(serialize_with = "needs::<13, _, _>")] Box<DynamicFilterNode>),
     /// Lookups in another job's table.
-    TemporalJoin(#[serde(serialize_with = "needs::<12, _, _>")] Box<TemporalJoinNode>),
+    TemporalJoin(#[serde(serialize_with = "needs::<13, _, _>")] Box<TemporalJoinNode>),
 }
 
 /// One operator of a chain.
@@ -163,15 +163,15 @@ pub enum NodeKind {
     /// Ends in a sink.
     Sink(Box<SinkNode>),
     /// Computes the watermark of a reader or of statements.
-    Watermark(#[serde(serialize_with = "needs::<12, _, _>")] Box<WatermarkNode>),
+    Watermark(#[serde(serialize_with = "needs::<13, _, _>")] Box<WatermarkNode>),
     /// Sets late rows aside.
-    LateRows(#[serde(serialize_with = "needs::<12, _, _>")] Box<LateRowsNode>),
+    LateRows(#[serde(serialize_with = "needs::<13, _, _>")] Box<LateRowsNode>),
     /// Passes rows on under other watermarks.
-    DeriveWatermarks(#[serde(serialize_with = "needs::<12, _, _>")] Vec<DerivedWatermark>),
+    DeriveWatermarks(#[serde(serialize_with = "needs::<13, _, _>")] Vec<DerivedWatermark>),
     /// A comparison with the clock or a watermark.
-    DynamicFilter(#[serde(serialize_with = "needs::<12, _, _>")] Box<DynamicFilterNode>),
+    DynamicFilter(#[serde(serialize_with = "needs::<13, _, _>")] Box<DynamicFilterNode>),
     /// ASOF JOIN.
-    AsOfJoin(#[serde(serialize_with = "needs::<12, _, _>")] Box<AsOfNode>),
+    AsOfJoin(#[serde(serialize_with = "needs::<13, _, _>")] Box<AsOfNode>),
 }
 
 impl NodeKind {
