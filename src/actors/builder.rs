@@ -424,6 +424,7 @@ fn ports(head: &Head) -> Vec<(EdgeId, usize)> {
         Head::Recursion(recursion) => recursion.edges().into_iter().enumerate().map(|(port, edge)| (edge, port)).collect(),
         Head::Backfill { edge, .. } => vec![(*edge, 0)],
         Head::DynamicFilter(filter) => filter.edges().iter().copied().zip(0..).collect(),
+        Head::Capture(capture) => capture.edges.iter().copied().zip(0..).collect(),
         Head::TemporalJoin(join) => join.edges.into_iter().zip(0..).collect(),
     }
 }

@@ -124,6 +124,8 @@ struct Target {
     writer: Box<dyn SinkWriter>,
     /// The position of the next change.
     next: i64,
+    /// Changes that are written and not committed.
+    uncounted: u64,
     /// It will not be given a change twice.
     keeps_position: bool,
     on_error: OnError,
@@ -199,7 +201,7 @@ impl Delivery {
         let mut lingering_since = None;
         loop {
             versions.borrow_and_update();
-            let available = self.progress().await?.map_or(0, |progress| progress.next - target.next);
+            let available = self.whole_progress().await?.map_or(0, |progress| progress.next - target.next);
             if available <= 0 {
                 self.figures.caught_up_ms.store(clock::unix_millis(), Ordering::Relaxed);
                 self.figures.clear_trouble();
@@ -210,6 +212,7 @@ impl Delivery {
             let batching = target.writer.batching();
             let waited = clock::now().duration_since(*lingering_since.get_or_insert_with(clock::now));
             match batching.exact_end {
+                _ if batching.is_transactional => self.send_transaction(&mut target, available, &rows).await?,
                 Some(end) if available < end - target.next => self.next_version(&mut versions).await?,
                 None if available < batching.rows as i64 && waited < batching.linger => {
                     clock::timeout(batching.linger - waited, self.next_version(&mut versions)).await.transpose()?;
@@ -228,6 +231,33 @@ impl Delivery {
                 }
             }
         }
+    }
+
+    /// Writes so many changes, which end with a checkpoint, and commits them together.
+    async fn send_transaction(&self, target: &mut Target, count: i64, rows: &metrics::Counter) -> Result<()> {
+        let end = target.next + count;
+        while target.next < end {
+            let batching = target.writer.batching();
+            let changes = self.read(target.next, Batching { linger: Duration::ZERO, ..batching }).await?;
+            let (mut given, wanted) = (0, changes.kinds.len().min((end - target.next) as usize));
+            while given < wanted {
+                let part = changes.part(given, batching.rows.min(wanted - given));
+                given += part.kinds.len();
+                self.send(target, part, rows).await?;
+            }
+        }
+        target.writer.commit(end).await?;
+        self.note_delivered(target, rows);
+        Ok(())
+    }
+
+    /// The target has all that was written for good.
+    fn note_delivered(&self, target: &mut Target, rows: &metrics::Counter) {
+        let taken = std::mem::take(&mut target.uncounted);
+        self.figures.handover.delivered.store(target.next, Ordering::Relaxed);
+        self.figures.clear_trouble();
+        add(&self.figures.delivered, taken);
+        rows.increment(taken);
     }
 
     /// Opens the writer once the sink is committed.
@@ -257,7 +287,7 @@ impl Delivery {
         }
         let next = taken.unwrap_or(first).max(first);
         delivered.store(next, Ordering::Relaxed);
-        Ok(Target { writer, next, keeps_position: taken.is_some(), on_error: OnError::of_sink(&self.node.spec)? })
+        Ok(Target { writer, next, uncounted: 0, keeps_position: taken.is_some(), on_error: OnError::of_sink(&self.node.spec)? })
     }
 
     /// Writes a batch, in parts if the target rejects rows of it.
@@ -268,12 +298,11 @@ impl Delivery {
             let count = changes.kinds.len();
             let (split_at, rejected) = match target.writer.write(changes.clone()).await? {
                 Written::All => {
-                    let taken = changes.kinds.values().iter().filter(|kind| **kind != change::SKIPPED).count() as u64;
+                    target.uncounted += changes.kinds.values().iter().filter(|kind| **kind != change::SKIPPED).count() as u64;
                     target.next = changes.end;
-                    self.figures.handover.delivered.store(changes.end, Ordering::Relaxed);
-                    self.figures.clear_trouble();
-                    add(&self.figures.delivered, taken);
-                    rows.increment(taken);
+                    if !target.writer.batching().is_transactional {
+                        self.note_delivered(target, rows);
+                    }
                     continue;
                 }
                 Written::Later(pause, error) => {
@@ -282,7 +311,7 @@ impl Delivery {
                     parts.push(changes);
                     continue;
                 }
-                Written::Stopped(error) => return self.stop(error).await,
+                Written::Stopped(error) => return self.stop(target, error).await,
                 // The first half is all of it if it has one row.
                 Written::RejectedBatch(error) => (changes.part(0, count / 2).kinds.len() % count, vec![(0, error)]),
                 Written::RejectedRows(rejected) if target.on_error == OnError::Record => (0, rejected),
@@ -296,7 +325,7 @@ impl Delivery {
             let error = error.clone().context(format_args!("the target rejects row {}", changes.end - count as i64 + rejected[0].0 as i64));
             match target.on_error {
                 OnError::Retry => return Err(error.with_hint(SKIP_HINT)),
-                OnError::Stop => return self.stop(error.with_hint(SKIP_HINT)).await,
+                OnError::Stop => return self.stop(target, error.with_hint(SKIP_HINT)).await,
                 OnError::Record => parts.push(self.record(changes, rejected)),
             }
             if target.keeps_position || self.figures.handover.unrecorded() > MAX_UNRECORDED {
@@ -307,7 +336,8 @@ impl Delivery {
     }
 
     /// Does nothing until the options are set again.
-    async fn stop(&self, error: Error) -> Result<()> {
+    async fn stop(&self, target: &mut Target, error: Error) -> Result<()> {
+        target.writer.rollback().await;
         self.note_failure(error);
         self.figures.stopped.store(true, Ordering::Relaxed);
         std::future::pending().await
@@ -351,6 +381,19 @@ impl Delivery {
 
     async fn next_version(&self, versions: &mut watch::Receiver<u64>) -> Result<()> {
         versions.changed().await.map_err(|_| Error::cancelled("the store was closed"))
+    }
+
+    /// The progress at a commit that has no source transaction in part.
+    async fn whole_progress(&self) -> Result<Option<Progress>> {
+        let mut catalog = self.hub.config().catalog.clone();
+        loop {
+            let is_whole = catalog.wait_for(|catalog| catalog.incomplete_source(self.relation).is_none()).await.map(drop);
+            is_whole.map_err(|_| Error::cancelled("the node is stopping"))?;
+            let progress = self.progress().await?;
+            if catalog.borrow().incomplete_source(self.relation).is_none() {
+                return Ok(progress);
+            }
+        }
     }
 
     /// `None`: the sink is not committed yet.

@@ -23,7 +23,7 @@ pub const TARGET_ROWS: usize = 4096;
 /// Whether shard `from` of `senders` has a channel to shard `to` of `receivers`. Every receiver has at least one channel, or it would see no barrier.
 pub fn is_connected(dispatch: &Dispatch, from: u32, senders: u32, to: u32, receivers: u32) -> bool {
     match dispatch {
-        Dispatch::Hash(_) | Dispatch::Broadcast | Dispatch::Single | Dispatch::Local | Dispatch::Watermarks => true,
+        Dispatch::Hash(_) | Dispatch::Broadcast | Dispatch::Single | Dispatch::Addressed | Dispatch::Local | Dispatch::Watermarks => true,
         Dispatch::NoShuffle | Dispatch::Barriers => from == to,
         Dispatch::Forward => from % receivers == to || to % senders == from,
     }
@@ -105,6 +105,13 @@ impl EdgeOut {
                 self.scatter(&chunk, &vnode::of_columns(&columns, rows)?)?;
                 if let Some(truncate) = truncate {
                     self.outlets.iter_mut().for_each(|o| o.add(truncate.clone()));
+                }
+                Ok(())
+            }
+            Dispatch::Addressed => {
+                let own = arrow::compute::kernels::cmp::eq(chunk.column(0), &arrow::array::Int64Array::new_scalar(self.job.0.into()))?;
+                if own.true_count() > 0 {
+                    self.outlets[0].add(chunk.filter(&own)?);
                 }
                 Ok(())
             }

@@ -79,6 +79,11 @@ impl Inlet {
         }
     }
 
+    /// Whether the last batch has to be followed by the next one before any barrier.
+    pub fn is_open(&self) -> bool {
+        matches!(self, Inlet::Source(source) if source.is_open)
+    }
+
     /// Waits for input; for ever if there will be none. Cancel-safe.
     pub async fn wait(&mut self, gate: &Gate) -> Result<Inflow> {
         match self {
@@ -200,6 +205,8 @@ pub struct SourceInlet {
     options: watch::Receiver<ConnectorSpec>,
     /// The reader has old options.
     stale: bool,
+    /// See [`SourceBatch::is_open`].
+    pub is_open: bool,
     /// How far it is.
     pub figures: Arc<SourceFigures>,
 }
@@ -228,6 +235,7 @@ impl SourceInlet {
             began: None,
             options,
             stale: false,
+            is_open: false,
             figures: Arc::new(SourceFigures::new(job)),
         }
     }
@@ -240,6 +248,11 @@ impl SourceInlet {
     /// Whether the source has a watermark.
     pub fn has_watermark(&self) -> bool {
         self.opening.spec.has_watermark
+    }
+
+    /// Whether its rows are packets of many changes.
+    pub fn is_capture(&self) -> bool {
+        self.opening.spec.is_capture()
     }
 
     /// Takes stored offsets, before `start`.
@@ -287,6 +300,9 @@ impl SourceInlet {
     }
 
     async fn wait(&mut self, gate: &Gate) -> Result<Inflow> {
+        if self.is_open {
+            return self.feed.next(self.max_rows).await;
+        }
         if self.paused {
             return std::future::pending().await;
         }

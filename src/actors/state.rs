@@ -20,6 +20,8 @@ use std::sync::Arc;
 const SCAN_AHEAD: usize = 4;
 /// Keys of one read: the blocks that they are in are in memory together.
 const KEYS_PER_READ: usize = 1 << 11;
+/// A page of wide rows ends early.
+const PAGE_BYTES: usize = 16 << 20;
 
 /// Where the rows of a job are let into the store.
 #[derive(Clone)]
@@ -77,11 +79,11 @@ impl StateReader {
             StateRequest::Load(table) => self.load(table, self.range(None)),
             StateRequest::LoadShared(table) => self.load(table, (Bound::Unbounded, Bound::Unbounded)),
             StateRequest::Range { table, range, limit, reverse } => {
-                let rows = self.read(table, range, limit, reverse).await?;
+                let rows = self.read(table, range, (limit, usize::MAX), reverse).await?;
                 Ok(futures::stream::once(async { Ok(rows) }).boxed())
             }
             StateRequest::Read { table, position, limit } => {
-                let rows = self.read(table, self.range(position), limit, false).await?;
+                let rows = self.read(table, self.range(position), (limit, PAGE_BYTES), false).await?;
                 Ok(futures::stream::once(async { Ok(rows) }).boxed())
             }
             StateRequest::Get { table, keys } => {
@@ -103,13 +105,16 @@ impl StateReader {
         Ok(rows.map(move |batch| batch.map(|rows| StateRows { table, rows, keys: None, last: false })).chain(end).boxed())
     }
 
-    async fn read(&self, table: TableId, range: KeyRange, limit: usize, reverse: bool) -> Result<StateRows> {
+    async fn read(&self, table: TableId, range: KeyRange, (limit, max_bytes): (usize, usize), reverse: bool) -> Result<StateRows> {
         let desc = self.table(table)?.clone();
         let options = ScanOptions { range, reverse, limit: Some(limit), with_keys: true, ..ScanOptions::default() };
         let mut scan = self.scan(table, self.last_barrier, options);
-        let (mut batches, mut keys) = (Vec::new(), Vec::new());
-        while let Some(batch) = scan.next().await {
+        let (mut batches, mut keys, mut bytes) = (Vec::new(), Vec::new(), 0);
+        while bytes < max_bytes
+            && let Some(batch) = scan.next().await
+        {
             let batch = batch?;
+            bytes += eddyline_types::chunk::slice_bytes(&batch);
             let columns = batch.num_columns() - 1;
             keys.push(batch.column(columns).clone());
             batches.push(batch.project(&(0..columns).collect::<Vec<_>>())?.with_schema(desc.schema.clone())?);
@@ -119,7 +124,7 @@ impl StateReader {
             [] => BinaryArray::from_iter_values(std::iter::empty::<&[u8]>()),
             keys => binary(compute::concat(&keys.iter().map(|k| k.as_ref() as &dyn Array).collect::<Vec<_>>())?)?,
         };
-        let last = rows.num_rows() < limit;
+        let last = rows.num_rows() < limit && bytes < max_bytes;
         Ok(StateRows { table, rows, keys: Some(keys), last })
     }
 

@@ -118,6 +118,10 @@ impl Task {
 
     /// The next thing to do. Messages go first, then rows that wait at the inlet, then background work; when there is nothing, small pieces are sent off.
     async fn next(&mut self) -> Result<Event, Failure> {
+        if self.inlet.is_open() {
+            let inflow = self.inlet.wait(self.around.reader.gate()).await;
+            return inflow.map(Event::Inflow).map_err(Failure::of_shard(&self.identity.head));
+        }
         let mut gave_way = false;
         loop {
             while let Ok(input) = self.inbox.try_recv() {
@@ -235,6 +239,11 @@ impl Task {
                 }
                 if let Inlet::Source(source) = &mut self.inlet {
                     source.advance(batch.offsets, batch.ends, batch.outage);
+                    source.is_open = batch.is_open;
+                    if source.is_capture() {
+                        // Few rows, but large ones: they must not wait for more.
+                        self.around.outputs.flush().await.map_err(Failure::of_shard("Dispatch"))?;
+                    }
                 }
             }
             Inflow::Statements(statements) => {

@@ -47,6 +47,8 @@ pub struct WorkerConfig {
     pub state_bytes: u64,
     /// Whether tables and views can be read as they were.
     pub keeps_past: bool,
+    /// Tells sinks when their input has only part of a transaction.
+    pub catalog: tokio::sync::watch::Receiver<Arc<Catalog>>,
     /// Checkpoints of one domain that may be uploading at once.
     pub uploads_in_flight: usize,
     /// Opens the readers of sources.
@@ -68,6 +70,7 @@ impl Default for WorkerConfig {
             dml_wait: Duration::from_secs(10),
             state_bytes: u64::MAX,
             keeps_past: false,
+            catalog: tokio::sync::watch::channel(Arc::default()).1,
             uploads_in_flight: 4,
             open_source: connectors(),
             open_sink: targets(),

@@ -175,4 +175,12 @@ impl SinkWriter for ThrottledWriter {
         }
         self.writer.write(changes).await
     }
+
+    async fn commit(&mut self, end: i64) -> Result<()> {
+        self.writer.commit(end).await
+    }
+
+    async fn rollback(&mut self) {
+        self.writer.rollback().await;
+    }
 }

@@ -1,6 +1,7 @@
 //! The registry of connectors, and all that is done by a connector's name.
 
 use crate::common::{self, PausedReader, StrictReader, ThrottledReader};
+use crate::database::{capture, sink as database_sink};
 use crate::file::Place;
 use crate::messages::{self, Undecoded};
 use crate::options::Options;
@@ -8,6 +9,7 @@ use crate::sink::{SinkOpening, SinkWriter, planner_options};
 use crate::{Defaults, ReaderStart, SourceReader, datagen, file, http, kafka, nexmark, preload, webhook};
 use arrow::array::RecordBatch;
 use eddyline_protocol::ConnectorSpec;
+use eddyline_protocol::capture::{AUTO_SCHEMA_CHANGE, CAPTURED_TABLE, MYSQL_CDC, POSTGRES_CDC};
 use eddyline_protocol::connector::TABLE_SINK;
 use eddyline_types::{Error, Result, SqlState};
 use futures::future::BoxFuture;
@@ -71,7 +73,32 @@ const FILE_SINK: Connector = Connector {
     ..NEITHER
 };
 
-static CONNECTORS: [Connector; 11] = [
+const CAPTURE_SOURCE: SourceConnector = SourceConnector {
+    replay: |_, _, _| {
+        let error = Error::unsupported("REPLAY ERRORS is not supported for change data capture: later changes may have followed");
+        Box::pin(std::future::ready(Err(error.with_hint("Use ALTER TABLE ... RESNAPSHOT."))))
+    },
+    ..SOURCE
+};
+
+const CAPTURE: Connector = Connector {
+    source: Some(SourceConnector { validate: capture::validate, reach: Some(|spec| Box::pin(capture::set_up(spec))), ..CAPTURE_SOURCE }),
+    alterable: &["hostname", "port", "username", "password", "ssl.", "ssl_mode", "timeout", "server.id", AUTO_SCHEMA_CHANGE],
+    ..NEITHER
+};
+
+const DATABASE_SINK: Connector = Connector {
+    sink: Some(SinkConnector {
+        validate: database_sink::validate,
+        reach: Some(|spec| Box::pin(database_sink::reach(spec))),
+        open: Some(|opening| Box::pin(async move { Ok(Box::new(database_sink::DatabaseWriter::open(opening).await?) as _) })),
+    }),
+    alterable: &["host", "port", "user", "password", "ssl.", "ssl_mode", "timeout", "jdbc.url"],
+    ..NEITHER
+};
+
+static CONNECTORS: [Connector; 17] = [
+    Connector { name: CAPTURED_TABLE, source: Some(CAPTURE_SOURCE), alterable: &["snapshot.batch_size", AUTO_SCHEMA_CHANGE], ..NEITHER },
     Connector { name: "blackhole", sink: Some(SinkConnector { validate: validate_blackhole, ..INTERNAL_SINK }), ..NEITHER },
     Connector {
         name: "datagen",
@@ -106,6 +133,7 @@ static CONNECTORS: [Connector; 11] = [
         alterable: &["http.", "signature."],
         ..NEITHER
     },
+    Connector { name: "jdbc", ..DATABASE_SINK },
     Connector {
         name: "kafka",
         source: Some(SourceConnector {
@@ -122,6 +150,8 @@ static CONNECTORS: [Connector; 11] = [
         alterable: &["properties."],
         place: None,
     },
+    Connector { name: "mysql", ..DATABASE_SINK },
+    Connector { name: MYSQL_CDC, ..CAPTURE },
     Connector {
         name: "nexmark",
         source: Some(SourceConnector {
@@ -133,6 +163,8 @@ static CONNECTORS: [Connector; 11] = [
         }),
         ..NEITHER
     },
+    Connector { name: "postgres", ..DATABASE_SINK },
+    Connector { name: POSTGRES_CDC, ..CAPTURE },
     Connector {
         name: PRELOAD,
         source: Some(SourceConnector {
@@ -166,7 +198,8 @@ fn find(spec: &ConnectorSpec) -> Option<&'static Connector> {
 }
 
 fn unknown(spec: &ConnectorSpec, kind: &str, is_of_kind: fn(&Connector) -> bool) -> Error {
-    let known = CONNECTORS.iter().filter(|connector| is_of_kind(connector) && ![PRELOAD, TABLE_SINK].contains(&connector.name));
+    let known =
+        CONNECTORS.iter().filter(|connector| is_of_kind(connector) && ![PRELOAD, TABLE_SINK, CAPTURED_TABLE].contains(&connector.name));
     Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("connector \"{}\" cannot be a {kind}", spec.connector))
         .with_hint(format!("Known connectors of {kind}s: {}.", known.map(|connector| connector.name).collect::<Vec<_>>().join(", ")))
 }
@@ -186,7 +219,15 @@ pub fn validate(spec: &ConnectorSpec) -> Result<()> {
     if spec.columns.is_empty() {
         return Err(Error::user(SqlState::INVALID_TABLE_DEFINITION, "a source needs at least one column"));
     }
-    (source(spec)?.validate)(&common::of_source(spec)?.own)
+    if spec.connector == CAPTURED_TABLE {
+        // The common options belong to its source.
+        return capture::validate_table(spec);
+    }
+    let common = common::of_source(spec)?;
+    if spec.is_capture() && common.on_error == common::OnError::Stop {
+        return Err(Error::unsupported("on_error = 'stop' is not supported for change data capture"));
+    }
+    (source(spec)?.validate)(&common.own)
 }
 
 /// Asks what a source reads from whether it is there, as who creates the source would want to know. Takes a few seconds at most.
@@ -198,6 +239,9 @@ pub async fn reach(spec: &ConnectorSpec) -> Result<()> {
 /// Opens the reader of one shard.
 pub fn open(spec: &ConnectorSpec, start: ReaderStart) -> Result<Box<dyn SourceReader>> {
     let (common, count) = (common::of_source(spec)?, start.count);
+    if spec.is_capture() {
+        return capture::open(&common.own, start, common.limit);
+    }
     let open = source(spec)?.open.ok_or_else(|| Error::internal(format!("connector \"{}\" has no reader", spec.connector)))?;
     if common.limit == Some(0) {
         // It holds no shared connection: after the pause the saved offsets are checked against what is there then.

@@ -5,11 +5,12 @@
 //!
 //! Reading order: this file (the contract of sources), `sink` (that of sinks), `connectors` and `encodings` (the registries), `options`
 //! (reading `WITH`), [`access`] (what paths may name), then any connector: [`datagen`], [`nexmark`], [`preload`], `file`, [`kafka`], `http`,
-//! `webhook`.
+//! `webhook`, `database`.
 
 pub mod access;
 mod common;
 mod connectors;
+mod database;
 pub mod datagen;
 mod encodings;
 mod file;
@@ -33,6 +34,7 @@ pub use common::{OnError, needs_reach, throttled};
 pub use connectors::{
     check_sink_connector, decode_again, fixed_option, gives_rows_at_once, open, open_sink, reach, reach_sink, validate, validate_sink,
 };
+pub use database::capture;
 pub use eddyline_formats::Defaults;
 pub use eddyline_formats::convert::DefaultValues;
 pub use messages::Undecoded;
@@ -69,12 +71,14 @@ pub struct ReaderStart {
     pub offsets: Offsets,
     /// For columns that a record has no field for.
     pub defaults: Defaults,
+    /// For change data capture.
+    pub capture: Option<capture::CaptureContext>,
 }
 
 impl ReaderStart {
     /// Without defaults.
     pub fn new(index: u32, count: u32, offsets: Offsets) -> Self {
-        ReaderStart { index, count, offsets, defaults: Defaults::new() }
+        ReaderStart { index, count, offsets, defaults: Defaults::new(), capture: None }
     }
 }
 
@@ -98,12 +102,23 @@ pub struct SourceBatch {
     pub outage: Option<String>,
     /// For a source with a watermark.
     pub progress: ReadProgress,
+    /// The next batch belongs to the same epoch. The reader has it at hand, and gives it without waiting for anything outside.
+    pub is_open: bool,
 }
 
 impl SourceBatch {
     /// New rows.
     pub fn new(rows: RecordBatch, errors: Vec<ErrorRecord>, offsets: Offsets) -> Self {
-        SourceBatch { rows, errors, offsets, weights: None, ends: Offsets::new(), outage: None, progress: ReadProgress::default() }
+        SourceBatch {
+            rows,
+            errors,
+            offsets,
+            weights: None,
+            ends: Offsets::new(),
+            outage: None,
+            progress: ReadProgress::default(),
+            is_open: false,
+        }
     }
 
     /// With the splits that have more to give at once.

@@ -106,4 +106,12 @@ impl SinkWriter for Redacted<Box<dyn SinkWriter>> {
         }
         Ok(written)
     }
+
+    async fn commit(&mut self, end: i64) -> Result<()> {
+        self.redactor.result(self.inner.commit(end).await)
+    }
+
+    async fn rollback(&mut self) {
+        self.inner.rollback().await;
+    }
 }

@@ -64,11 +64,13 @@ pub struct Batching {
     pub linger: Duration,
     /// The next batch must end exactly here, however large it is: it repeats one that may be written in part.
     pub exact_end: Option<i64>,
+    /// What is written counts only with [`SinkWriter::commit`], which is called at the ends of checkpoints.
+    pub is_transactional: bool,
 }
 
 impl Default for Batching {
     fn default() -> Self {
-        Batching { rows: 100_000, linger: Duration::ZERO, exact_end: None }
+        Batching { rows: 100_000, linger: Duration::ZERO, exact_end: None, is_transactional: false }
     }
 }
 
@@ -102,6 +104,14 @@ pub trait SinkWriter: Send {
     /// Writes all changes but those that are [`change::SKIPPED`]. After an error the outcome is unknown: the writer is dropped, and another
     /// one is asked for its position.
     async fn write(&mut self, changes: Changes) -> Result<Written>;
+
+    /// For a transactional writer: commits all that was written, which ends at this position. After an error the outcome is unknown.
+    async fn commit(&mut self, _end: i64) -> Result<()> {
+        Ok(())
+    }
+
+    /// For a transactional writer: gives up what was written since the last commit, and its locks.
+    async fn rollback(&mut self) {}
 }
 
 /// Marks the options that the planner reads as known.

@@ -16,6 +16,11 @@ const COMMIT: &[f64] = &[0.0025, 0.005, 0.0075, 0.01, 0.015, 0.02, 0.025, 0.05, 
 /// What each metric tells. `xtask tidy` knows if one is missing here.
 const HELP: &[(&str, &str)] = &[
     ("eddyline_barrier_latency_seconds", "From the start of a barrier until all shards of its domain have passed it"),
+    ("eddyline_cdc_changes_total", "Row changes that a source has applied from its database's log"),
+    ("eddyline_cdc_lag_bytes", "Bytes of the database's log that a source has not applied"),
+    ("eddyline_cdc_lag_seconds", "Age of the oldest log that a source has not applied"),
+    ("eddyline_cdc_retained_log_bytes", "WAL that PostgreSQL retains for a source's replication slot"),
+    ("eddyline_cdc_stale_tables", "Captured tables that have missed changes and need RESNAPSHOT"),
     ("eddyline_checkpoint_duration_seconds", "From the start of a checkpoint until it is committed"),
     ("eddyline_compactions_total", "Compactions that were carried out"),
     ("eddyline_connections", "Connections of the Postgres wire that are open"),

@@ -4,10 +4,11 @@
 //!
 //! Reading order: [`convert`], `logical` (logical types of Avro and Kafka Connect), the encodings [`json`], [`csv`], [`avro`] and [`protobuf`],
 //! [`decoder`] (messages with key and value) with `debezium` and `key`, [`transcode`] (compression and character sets of files),
-//! [`json_rows`] (JSON of rows), [`message`] (changes as messages).
+//! [`json_rows`] (JSON of rows), [`message`] (changes as messages), [`changes`] (change data capture).
 
 pub mod avro;
 mod binary;
+pub mod changes;
 pub mod convert;
 pub mod csv;
 mod debezium;

@@ -1,21 +1,36 @@
 //! Gives the worker's connectors their secrets, their column defaults and their changed options.
 
+use crate::config::Config;
 use eddyline_actors::{OpenSink, OpenSource, SourceOpening, Worker};
+use eddyline_connect::capture::CaptureContext;
 use eddyline_connect::{ReaderStart, Redactor, SinkOpening, Vault};
 use eddyline_raft_meta::Meta;
-use eddyline_session::{Frontend, column_defaults, open_table_sink};
+use eddyline_session::{Frontend, capture_host, column_defaults, open_table_sink};
 use eddyline_types::Error;
 use std::sync::Arc;
 use tokio::sync::watch;
 
+/// A source transaction that fits into one epoch has at most one part in so many of the memory limit. Each operator on its way holds the old
+/// and the new rows until the barrier, and the store their copies until the checkpoint.
+const TRANSACTION_SHARE: u64 = 64;
+
 /// Opens readers with the secrets that their options name.
-pub(super) fn open_source(vault: &Arc<Vault>, meta: &Meta) -> OpenSource {
+pub(super) fn open_source(vault: &Arc<Vault>, meta: &Meta, config: &Config, frontend: watch::Receiver<Option<Frontend>>) -> OpenSource {
     let (vault, meta) = (vault.clone(), meta.clone());
+    let (spool_dir, transaction_bytes) = (config.data_dir.clone(), (config.memory_limit_bytes / TRANSACTION_SHARE) as usize);
     Arc::new(move |opening: SourceOpening| {
         let spec = vault.reveal(&opening.spec, &meta.catalog().secrets);
         let defaults = column_defaults(&meta.catalog(), &opening.spec.columns);
+        let capture = opening.spec.is_capture().then(|| CaptureContext {
+            source: opening.relation,
+            catalog: meta.watch_catalog(),
+            transaction_bytes,
+            spool_dir: spool_dir.clone(),
+            host: capture_host(frontend.clone(), opening.relation),
+        });
         Box::pin(async move {
-            let (spec, start) = (spec?, ReaderStart { index: opening.index, count: opening.count, offsets: opening.offsets, defaults });
+            let (spec, start) =
+                (spec?, ReaderStart { index: opening.index, count: opening.count, offsets: opening.offsets, defaults, capture });
             Redactor::new(&opening.spec, &spec).reader(eddyline_connect::open(&spec, start))
         })
     })

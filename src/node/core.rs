@@ -109,7 +109,8 @@ impl Assembly<'_> {
             backfill_rows: config.backfill_rows,
             keeps_past: !config.time_travel_retention.is_zero(),
             state_bytes: memory::state_share(config.memory_limit_bytes),
-            open_source: open_source(vault, meta),
+            catalog: meta.watch_catalog(),
+            open_source: open_source(vault, meta, config, frontend.clone()),
             open_sink: open_sink(vault, meta, frontend),
             ..WorkerConfig::default()
         };

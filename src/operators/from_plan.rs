@@ -104,6 +104,7 @@ pub fn head_operator(spec: &ShardSpec<'_>, fragment: &Fragment) -> Result<Option
                 spec.upstream.cloned().ok_or_else(|| Error::internal(format!("the joined table {} is not known", join.table)))?;
             Some(Box::new(TemporalJoin::new(join, upstream, &fragment.head_schema, &|id| spec.table(id))?))
         }
+        Head::Capture(node) => Some(Box::new(crate::capture::Capture::new(node, spec.table(node.table)?, spec.table(node.marks)?)?)),
         Head::Recursion(node) => Some(Box::new(recursion(spec, fragment, node)?)),
         Head::Backfill { edge, table, columns, progress, .. } => {
             let edge_columns = spec.graph.edges.iter().find(|e| e.id == *edge).map(|e| e.columns.len());

@@ -5,6 +5,7 @@
 
 pub mod agg;
 pub mod backfill;
+mod capture;
 pub mod expand;
 
 pub mod from_plan;

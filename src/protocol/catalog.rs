@@ -10,7 +10,7 @@ use crate::table::TableDesc;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use eddyline_types::{Epoch, FragmentId, JobId, ObjectId, TableId};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The hidden column that is the key of a table without one.
@@ -383,6 +383,14 @@ pub enum CatalogChange {
         /// All its labels, with the new one.
         labels: Vec<String>,
     },
+    /// Sets or clears an entry of [`Catalog::incomplete`].
+    SetIncomplete {
+        /// The source.
+        #[serde(serialize_with = "crate::codec::needs::<14, _, _>")]
+        source: ObjectId,
+        /// Whether it is set.
+        is_incomplete: bool,
+    },
 }
 
 /// An entry of the catalog.
@@ -452,16 +460,12 @@ impl Relation {
         schema_of(&self.columns)
     }
 
-    /// Whether it has a job (views and sources are only names).
+    /// Whether it has a job (views and most sources are only names).
     pub fn has_job(&self) -> bool {
         match self.kind {
             RelationKind::Table | RelationKind::MaterializedView | RelationKind::Sink | RelationKind::Index => true,
-            RelationKind::Source
-            | RelationKind::View
-            | RelationKind::Sequence
-            | RelationKind::Function
-            | RelationKind::Subscription
-            | RelationKind::Type => false,
+            RelationKind::Source => self.is_capture(),
+            RelationKind::View | RelationKind::Sequence | RelationKind::Function | RelationKind::Subscription | RelationKind::Type => false,
         }
     }
 }
@@ -536,6 +540,9 @@ pub struct Catalog {
     /// Relations whose changes somebody follows, and until when they are kept for him, milliseconds since 1970.
     #[serde(deserialize_with = "crate::codec::since::<10, _, _>")]
     pub followed: BTreeMap<ObjectId, u64>,
+    /// Sources that are applying one transaction over several epochs. Queries and sinks over their tables wait.
+    #[serde(deserialize_with = "crate::codec::since::<14, _, _>", serialize_with = "crate::codec::added_in::<14, _, _>")]
+    pub incomplete: BTreeSet<ObjectId>,
 }
 
 impl Catalog {

@@ -10,6 +10,8 @@ pub mod action {
     pub const PUT: i64 = 1;
     /// Deletes the row with its key.
     pub const DELETE: i64 = -1;
+    /// The same, and the next row is its new version under another key: that one keeps values of this one.
+    pub const MOVE: i64 = -2;
     /// Deletes all rows. It is the last row of its batch, and is sent to every shard.
     pub const TRUNCATE: i64 = i64::MIN;
     /// Columns that [`keeping`] can name.
@@ -18,6 +20,16 @@ pub mod action {
     /// Like [`PUT`], but some columns keep their stored values. Bit `n` is the n-th of [`crate::ConnectorSpec::keepable_columns`].
     pub fn keeping(columns: u64) -> i64 {
         (columns << 1 | 1) as i64
+    }
+
+    /// An action of [`keeping`] that is dropped without an error if there is no row to keep values of. Others stay as they are.
+    pub fn optional(action: i64) -> i64 {
+        if kept(action) == 0 { action } else { action & !1 }
+    }
+
+    /// Whether an action is one of [`optional`].
+    pub fn is_optional(action: i64) -> bool {
+        action > 0 && action & 1 == 0
     }
 
     /// The inverse of [`keeping`].

@@ -6,6 +6,7 @@
 //! This crate does no I/O and knows no planner: scalar expressions are opaque bytes here.
 
 pub mod barrier;
+pub mod capture;
 pub mod catalog;
 pub mod chunk_bytes;
 pub mod codec;

@@ -311,6 +311,7 @@ impl MetaState {
         let is_owned = |r: &Relation| r.sequence.as_ref().and_then(|s| s.owner.as_ref()).is_some_and(|(table, _)| ids.contains(table));
         catalog.relations.retain(|_, r| !is_owned(r));
         catalog.followed.retain(|relation, _| !ids.contains(relation));
+        catalog.incomplete.retain(|source| !ids.contains(source));
         catalog.comments.retain(|(relation, _), _| !ids.contains(relation));
         let mut tables = Vec::new();
         for id in &ids {
@@ -484,6 +485,10 @@ impl MetaState {
                     Arc::make_mut(job).parallelism = shards;
                 }
             }
+            CatalogChange::SetIncomplete { source, is_incomplete: true } => {
+                catalog.incomplete.extend(catalog.relations.get(&source).map(|r| r.id))
+            }
+            CatalogChange::SetIncomplete { source, is_incomplete: false } => drop(catalog.incomplete.remove(&source)),
             CatalogChange::AddLabel { relation, labels } => catalog.set_labels(relation, &labels),
             CatalogChange::CreateSchema(name) => catalog.schemas.push(name),
             CatalogChange::DropSchema(name) => {
@@ -541,7 +546,7 @@ impl MetaState {
         let graph = match graph {
             Some(graph) => {
                 let (mut graph, job) = (graph.clone(), job.ok_or_else(changed)?);
-                if !graph.take_over(job.id, &job.graph) {
+                if !graph.take_over(job.id, &job.graph, |upstream| self.catalog.output_of(upstream)) {
                     let mut refusal = Refusal::new(RefusalCode::NotReady, format!("table \"{}\" cannot be altered", new.name));
                     refusal.detail = Some("Its plan was made by an older version and has other parts.".into());
                     refusal.hint = Some("Create another table with these columns, and INSERT INTO .. SELECT.".into());

@@ -13,6 +13,9 @@ use std::sync::Arc;
 /// How often a pin starts again before it gives up; each attempt takes microseconds, frontiers move a few times a second.
 const ATTEMPTS: usize = 1000;
 
+/// A relation has only part of a source's transaction.
+pub const INCOMPLETE: eddyline_types::SqlState = eddyline_types::SqlState("55P03");
+
 /// What exists and how far it is, as meta publishes it.
 pub trait ClusterView: Send + Sync + 'static {
     /// What exists now.
@@ -96,6 +99,10 @@ impl ReadPoint {
             let name = self.catalog.relations.get(&relation).map_or_else(|| relation.to_string(), |r| r.name.clone());
             return Err(Error::unavailable(format!("\"{name}\" is starting")).with_hint("Run the statement again in a moment."));
         };
+        if let Some(source) = self.catalog.incomplete_source(relation).and_then(|source| self.catalog.relations.get(&source)) {
+            let message = format!("source \"{}\" is applying a transaction that is larger than memory", source.name);
+            return Err(Error::new(eddyline_types::ErrorKind::Unavailable, INCOMPLETE, message).with_hint("Retry when it is complete."));
+        }
         // The snapshot keeps only the newest row of what is committed in it, so nothing below that can be read.
         let committed = self.committed(relation);
         Ok(match self.freshness {

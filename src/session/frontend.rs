@@ -14,6 +14,7 @@ use eddyline_connect::Vault;
 use eddyline_connect::access::Access;
 use eddyline_protocol::control::{DmlSink, JobFigures};
 use eddyline_protocol::{Catalog, ConnectorSpec, Frontiers};
+use eddyline_serving::system::capture;
 use eddyline_serving::system::watermarks::{WatermarkRow, watermark_rows};
 use eddyline_serving::system::{AuditRow, SessionRow, SystemState};
 use eddyline_serving::{CancelReason, ClusterView, Serving, ServingConfig};
@@ -255,6 +256,16 @@ impl Frontend {
     /// The watermarks of all running jobs.
     pub fn watermarks(&self) -> Vec<WatermarkRow> {
         watermark_rows(&self.catalog(), &self.inner.system.shards())
+    }
+
+    /// How a source of change data capture is.
+    pub(crate) fn capture_row(&self, source: &eddyline_protocol::Relation) -> capture::CaptureRow {
+        capture::capture_row(&self.catalog(), &self.inner.system.sources(), source)
+    }
+
+    /// How a captured table is.
+    pub(crate) fn table_status(&self, table: &eddyline_protocol::Relation) -> eddyline_protocol::capture::TableStatus {
+        capture::table_status(&self.catalog(), &self.inner.system.sources(), table)
     }
 
     /// Rows that a job has given, as far as this node knows.

@@ -9,6 +9,7 @@
 mod access_mode;
 mod audit;
 pub mod budget;
+mod capture_host;
 mod contained;
 pub mod coordinator;
 mod defaults;
@@ -36,6 +37,7 @@ pub mod variables;
 mod zone;
 
 pub use budget::{Account, Budget, Charge};
+pub use capture_host::capture_host;
 pub use coordinator::Coordinator;
 pub use defaults::column_defaults;
 pub use eddyline_serving::feed::{From as FeedFrom, News, Part};

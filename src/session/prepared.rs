@@ -89,6 +89,7 @@ fn kind(bound: &Bound) -> &'static str {
         Bound::CreateRelation(_)
         | Bound::FindColumns { .. }
         | Bound::RefreshSchema(_)
+        | Bound::Capture(_)
         | Bound::InSteps { .. }
         | Bound::CreateSchema { .. }
         | Bound::ChangeCatalog { .. }
@@ -219,6 +220,10 @@ impl<'a> Binder<'a> {
             Bound::BackUp { .. } => (Vec::new(), Some(text_columns(&crate::run::store::BACKUP))),
             Bound::CreateToken(_) => (Vec::new(), Some(text_columns(&crate::tokens::COLUMNS))),
             Bound::VerifyStore => (Vec::new(), Some(text_columns(&crate::run::store::PROBLEM))),
+            Bound::Capture(statement) => {
+                let is_verify = matches!(**statement, eddyline_sql::statement::CaptureStatement::Verify { .. });
+                (Vec::new(), is_verify.then(|| text_columns(&crate::run::capture::DIFFERENCE)))
+            }
             Bound::Execute { name, .. } => {
                 let named = self.session.prepared_as(name)?;
                 (Vec::new(), self.bound(named.statement.parsed(), &named.hints)?.2)

@@ -103,6 +103,20 @@ impl SystemTables for NoSystemTables {
     }
 }
 
+/// A statement of change data capture. Its rights were checked when it was bound.
+#[derive(Clone, Debug)]
+#[allow(missing_docs)]
+pub enum CaptureStatement {
+    /// `CREATE TABLE .. (*) FROM`: the source's columns, and its key unless `has_key`, belong between the two parts of the statement.
+    FindColumns { source: Arc<Relation>, table: ConnectorSpec, before: String, after: String, has_key: bool },
+    /// IMPORT FOREIGN SCHEMA: the tables that are listed, or all others.
+    Import { source: Arc<Relation>, schema: String, listed: Vec<String>, are_excluded: bool, into: String },
+    /// RESNAPSHOT.
+    Resnapshot { tables: Vec<Arc<Relation>>, tag: &'static str },
+    /// VERIFY TABLE.
+    Verify { table: Arc<Relation> },
+}
+
 /// A statement, ready to be carried out.
 #[derive(Clone, Debug)]
 pub enum Bound {
@@ -112,6 +126,8 @@ pub enum Bound {
     FindColumns { spec: Box<ConnectorSpec>, before: String, after: String },
     /// REFRESH SCHEMA: the relation gets the columns of its schema that it lacks.
     RefreshSchema(Box<Relation>),
+    /// A statement that asks the database behind a source of change data capture.
+    Capture(Box<CaptureStatement>),
     /// Other statements in its place, one after the other. If a later one fails, `undo` takes the first one back. `tag`: the answer, with the rows of the
     /// last one if it is SELECT.
     InSteps { statements: Vec<String>, undo: Option<String>, tag: &'static str },

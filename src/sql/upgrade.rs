@@ -70,7 +70,7 @@ pub fn migrated_catalog(old: &Catalog) -> Catalog {
         match (retyped, job) {
             (Some(Ok((view, _))), None) => relation = view,
             (Some(Ok((table, Some(mut graph)))), Some(job)) => {
-                let keeps_state = graph.take_over(job.id, &job.graph);
+                let keeps_state = graph.take_over(job.id, &job.graph, |_| None);
                 if keeps_state {
                     is_changed = table.columns != relation.columns;
                     (relation, job.graph) = (table, Arc::new(graph));

@@ -15,6 +15,7 @@ mod cluster;
 mod conformance;
 mod created;
 mod dashboards;
+mod databases;
 mod declared_types;
 mod disk_faults;
 mod documentation;

@@ -5,7 +5,7 @@ use crate::harness::{program, shared};
 use std::path::Path;
 use std::process::Command;
 
-const PACKAGES: [&str; 11] = [
+const PACKAGES: [&str; 12] = [
     "backports.zstd==1.9.0; python_version < '3.14'",
     "confluent-kafka[avro,json,protobuf]==2.16.2",
     "cramjam==2.15.0",
@@ -13,6 +13,7 @@ const PACKAGES: [&str; 11] = [
     "grpcio-tools==1.86.0",
     "psycopg[binary]==3.3.10",
     "pyarrow==27.0.0",
+    "PyMySQL[rsa]==1.2.4",
     "pytest==9.2.0",
     "requests==2.34.2",
     "standardwebhooks==1.4.2",

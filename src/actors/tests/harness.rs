@@ -76,6 +76,7 @@ pub fn config(open_source: OpenSource) -> WorkerConfig {
         uploads_in_flight: 2,
         backfill_rows: 4,
         keeps_past: false,
+        catalog: WorkerConfig::default().catalog,
         open_sink: crate::delivery::targets(),
         open_source,
     }

@@ -54,7 +54,7 @@ pub(crate) struct FileReader {
 
 impl FileReader {
     /// A reader that goes on at the saved offsets.
-    pub(crate) fn new(source: &ConnectorSpec, ReaderStart { index, count, offsets, defaults }: ReaderStart) -> Result<Self> {
+    pub(crate) fn new(source: &ConnectorSpec, ReaderStart { index, count, offsets, defaults, .. }: ReaderStart) -> Result<Self> {
         let spec = FileSpec::parse(source)?;
         let store = SourceStore::open(&spec.place.store_url)?;
         let mut states = BTreeMap::new();

@@ -136,6 +136,7 @@ impl SinkWriter for FileWriter {
             rows: self.spec.max_rows,
             linger: self.spec.rollover,
             exact_end: self.repeated.as_ref().map(|(manifest, _)| manifest.end),
+            is_transactional: false,
         }
     }
 

@@ -125,6 +125,11 @@ impl Columns {
         self.rows = rows;
     }
 
+    /// Changes what a row does that is no [`action::PUT`].
+    pub(crate) fn set_action(&mut self, row: usize, action: i64) {
+        self.actions[row] = action;
+    }
+
     /// Whether the last two rows have the same key.
     pub(crate) fn repeats_key(&self) -> bool {
         self.slots.iter().filter(|slot| slot.is_key).all(|slot| slot.column.values.are_equal(self.rows - 2, self.rows - 1))
@@ -248,7 +253,7 @@ impl<'a> Row<'a> {
 
     /// The column keeps its stored value.
     #[cold]
-    fn keep(&mut self, at: usize) -> Result<(), Problem> {
+    pub(crate) fn keep(&mut self, at: usize) -> Result<(), Problem> {
         let bit = self.slots[at].kept_bit;
         self.action = action::keeping(action::kept(self.action) | bit);
         self.set_by(at, |column| {
@@ -270,6 +275,16 @@ impl<'a> Row<'a> {
     #[inline]
     pub(crate) fn has_placeholder(&self) -> bool {
         self.placeholder.is_some()
+    }
+
+    /// What the row does.
+    pub(crate) fn action(&self) -> i64 {
+        self.action
+    }
+
+    /// Says what the row does.
+    pub(crate) fn set_action(&mut self, action: i64) {
+        self.action = action;
     }
 
     /// Makes the row a delete, of which only the key is read.

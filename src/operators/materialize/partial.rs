@@ -23,6 +23,7 @@ impl PartialRows {
     pub fn of(graph: &FragmentGraph, table: &TableDesc) -> Result<Option<Self>> {
         let source = graph.fragments.iter().find_map(|fragment| match &fragment.head {
             Head::Source { spec, .. } if !spec.key.is_empty() => Some((fragment, spec)),
+            Head::Capture(capture) => Some((fragment, &capture.spec)),
             _ => None,
         });
         let Some((fragment, spec)) = source else { return Ok(None) };
@@ -55,16 +56,20 @@ impl PartialRows {
         let mut picks: Vec<Vec<(usize, usize)>> = vec![Vec::with_capacity(keys.len()); self.keepable.len()];
         // The last row of a key in this chunk; `None`: it deleted the key.
         let mut last: HashMap<u32, Option<usize>> = HashMap::new();
+        // The key that the next row has moved from, with its entry in `last`.
+        let mut moved = None;
         let mut is_whole = vec![true; keys.len()];
         for (row, key) in keys.iter().enumerate() {
             let kept = action::kept(chunk.weight(row));
+            let (old_key, old_row) = moved.take().unwrap_or((key, last.get(key).copied()));
+            moved = (chunk.weight(row) == action::MOVE).then_some((old_key, old_row));
             for (bit, picks) in picks.iter_mut().enumerate() {
-                let pick = match last.get(key) {
+                let pick = match old_row {
                     _ if kept >> bit & 1 == 0 => Some((0, row)),
                     Some(earlier) => earlier.map(|earlier| picks[earlier]),
-                    None => stored.get(key).map(|at| (1, *at)),
+                    None => stored.get(old_key).map(|at| (1, *at)),
                 };
-                if pick.is_none() && std::mem::take(&mut is_whole[row]) {
+                if pick.is_none() && std::mem::take(&mut is_whole[row]) && !action::is_optional(chunk.weight(row)) {
                     record_missing(chunk, row, self.keepable[bit], cx);
                 }
                 picks.push(pick.unwrap_or((0, row)));

@@ -48,6 +48,7 @@ impl Head {
             }
             Head::DynamicFilter(filter) => filter.ids_mut(visit),
             Head::TemporalJoin(join) => join.ids_mut(visit),
+            Head::Capture(capture) => capture.ids_mut(visit),
         }
     }
 
@@ -98,7 +99,7 @@ impl NodeKind {
 impl FragmentGraph {
     /// Gives a new plan the numbers of the one that it replaces, so that it goes on with its state; the plan of an altered table. `false`: they have not the
     /// same parts (nothing is then to be used).
-    pub fn take_over(&mut self, job: JobId, old: &FragmentGraph) -> bool {
+    pub fn take_over(&mut self, job: JobId, old: &FragmentGraph, output_of: impl Fn(ObjectId) -> Option<FragmentId>) -> bool {
         let operators = old.fragments.iter().flat_map(|f| f.chain.iter().map(|n| n.id).chain([f.head_id]));
         let mut first = NextIds {
             fragment: old.fragments.iter().map(|f| f.id.0).min().unwrap_or(1),
@@ -106,7 +107,7 @@ impl FragmentGraph {
             operator: operators.map(|id| id.0).min().unwrap_or(1),
             table: old.tables.iter().map(|t| t.id.0).min().unwrap_or(1),
         };
-        self.renumber(job, &mut first, |_| None) && self.parts() == old.parts() && self.output == old.output
+        self.renumber(job, &mut first, output_of) && self.parts() == old.parts() && self.output == old.output
     }
 
     /// What must not change while its state is kept.

@@ -6,6 +6,7 @@
 //! Column positions refer to the chunk that enters the operator. Each operator's node and the layout of its state have a file of their own.
 
 mod agg;
+mod capture;
 mod ids;
 mod join;
 mod materialize;
@@ -16,6 +17,7 @@ mod sink;
 mod time;
 
 pub use agg::{AggCall, AggFunction, AggNode};
+pub use capture::CaptureNode;
 pub use ids::NextIds;
 pub use join::{JoinKind, JoinNode, JoinSide};
 pub use materialize::{MaterializeMode, MaterializeNode};
@@ -123,6 +125,8 @@ pub enum Head {
     DynamicFilter(#[serde(serialize_with = "needs::<13, _, _>")] Box<DynamicFilterNode>),
     /// Lookups in another job's table.
     TemporalJoin(#[serde(serialize_with = "needs::<13, _, _>")] Box<TemporalJoinNode>),
+    /// The changes of a table in another database.
+    Capture(#[serde(serialize_with = "needs::<14, _, _>")] Box<CaptureNode>),
 }
 
 /// One operator of a chain.
@@ -211,6 +215,7 @@ impl Head {
             Head::Backfill { .. } => "Backfill",
             Head::DynamicFilter(_) => "DynamicFilter",
             Head::TemporalJoin(_) => "TemporalJoin",
+            Head::Capture(_) => "Capture",
         }
     }
 
@@ -267,6 +272,8 @@ pub enum Dispatch {
     Watermarks,
     /// Only barriers, from shard i to shard i.
     Barriers,
+    /// To the only shard, those rows whose first column is the number of its job.
+    Addressed,
 }
 
 impl FragmentGraph {

@@ -5,6 +5,7 @@
 
 mod audit;
 mod belongings;
+pub mod capture;
 pub mod eddy;
 pub mod functions;
 pub mod information;

@@ -3,7 +3,7 @@
 use crate::coordinator::Coordinator;
 use crate::outcome::{Notice, Outcome, Tag};
 use crate::run::copy::quoted;
-use crate::run::{dml, jobs, once};
+use crate::run::{capture, dml, jobs, once};
 use crate::session::Session;
 use eddyline_connect::Redactor;
 use eddyline_env::{clock, spawn};
@@ -39,7 +39,13 @@ pub(crate) async fn create(session: &mut Session, create: &CreateRelation, cance
         session.check_writable("CREATE MATERIALIZED VIEW")?;
         return jobs::in_background(session, create, cancel).await;
     }
-    create_and_wait(session, create, cancel).await
+    let named = capture::with_generated_names(&session.frontend.catalog(), create)?;
+    let (outcome, relation) = (create_and_wait(session, named.as_ref().unwrap_or(create), cancel).await?, &create.relation);
+    if create.exists || !relation.is_capture() && relation.captured_from().is_none() {
+        return Ok(outcome);
+    }
+    let created = session.frontend.catalog().find(&relation.schema_name, &relation.name).map(|relation| relation.id);
+    Ok(outcome.with_notices(capture::wait_briefly(session, created.as_slice(), cancel).await))
 }
 
 /// Returns when the relation can be read: a view has taken in what was there.
@@ -55,6 +61,9 @@ pub(crate) async fn create_and_wait(session: &mut Session, create: &CreateRelati
     }
     if let Some(spec) = &relation.spec {
         check_connector(session, relation.kind, spec, true, cancel).await?;
+    }
+    if relation.captured_from().is_some() {
+        notices.extend(capture::attach(session, relation, true, cancel).await?);
     }
     let shards = session.variables.shards()?;
     let coordinator = session.frontend.coordinator().clone();
@@ -139,13 +148,20 @@ impl Drop for Unwanted {
 pub(crate) async fn drop_relations(session: &mut Session, drop: &DropRelations, cancel: &Cancel) -> Result<Outcome> {
     let tag = format!("DROP {}", noun(drop.kind));
     session.check_writable(&tag)?;
+    let mut notices: Vec<Notice> = drop.notices.iter().map(Notice::notice).collect();
     if !drop.relations.is_empty() {
-        let coordinator = session.frontend.coordinator().clone();
-        cancel.race(coordinator.drop_relations(drop.relations.clone(), drop.cascade)).await?;
+        notices.extend(drop_with_captures(session, drop.relations.clone(), drop.cascade, cancel).await?);
         drop.relations.iter().for_each(|table| session.transaction.forget(*table));
         once::forget_dropped(&session.frontend);
     }
-    Ok(Outcome::done(Tag::Plain(tag)).with_notices(drop.notices.iter().map(Notice::notice)))
+    Ok(Outcome::done(Tag::Plain(tag)).with_notices(notices))
+}
+
+/// Drops relations, and what they need in the databases that they capture. Returns warnings about that.
+pub(crate) async fn drop_with_captures(session: &Session, relations: Vec<ObjectId>, cascade: bool, cancel: &Cancel) -> Result<Vec<Notice>> {
+    let before = session.frontend.catalog();
+    cancel.race(session.frontend.coordinator().drop_relations(relations, cascade)).await?;
+    Ok(capture::release(session, &before).await)
 }
 
 /// Whether a connector can be used so: its options are good and, if it `reaches` out, what it connects to is there.
@@ -269,10 +285,11 @@ pub(crate) async fn create_schema(session: &mut Session, name: &str, if_not_exis
 pub(crate) async fn drop_schema(session: &mut Session, name: &str, relations: &[ObjectId], cancel: &Cancel) -> Result<Outcome> {
     session.check_writable("DROP SCHEMA")?;
     let coordinator = session.frontend.coordinator().clone();
+    let mut notices = Vec::new();
     if !relations.is_empty() {
-        cancel.race(coordinator.drop_relations(relations.to_vec(), true)).await?;
+        notices = drop_with_captures(session, relations.to_vec(), true, cancel).await?;
         once::forget_dropped(&session.frontend);
     }
     coordinator.change_catalog(CatalogChange::DropSchema(name.to_owned())).await?;
-    Ok(Outcome::done(Tag::Plain("DROP SCHEMA".into())))
+    Ok(Outcome::done(Tag::Plain("DROP SCHEMA".into())).with_notices(notices))
 }

@@ -1,7 +1,7 @@
 //! What is being created: in the background, waited for, not wanted any more.
 
 use crate::outcome::{Notice, Outcome, Tag};
-use crate::run::ddl;
+use crate::run::{capture, ddl, dml};
 use crate::session::Session;
 use eddyline_env::{clock, random, spawn};
 use eddyline_protocol::{Catalog, JobStatus, Relation};
@@ -65,12 +65,27 @@ pub(crate) async fn first_rows(session: &Session, id: ObjectId) {
     let _ = clock::timeout(FIRST_ROWS, shown).await;
 }
 
-/// WAIT.
-pub(crate) async fn wait(session: &Session, cancel: &Cancel) -> Result<Outcome> {
+/// WAIT: for backfills, and for the snapshots of captured tables.
+pub(crate) async fn wait(session: &mut Session, cancel: &Cancel) -> Result<Outcome> {
     let is_busy = |catalog: &Catalog| catalog.jobs.values().any(|job| job.status == JobStatus::Creating);
     while is_busy(&session.frontend.catalog()) {
         cancel.check()?;
         clock::sleep(LOOK).await;
+    }
+    let mut has_captures = false;
+    loop {
+        let catalog = session.frontend.catalog();
+        let mut tables = catalog.relations.values().filter(|relation| relation.captured_from().is_some());
+        has_captures |= tables.clone().next().is_some();
+        if !tables.any(|table| capture::is_starting(&session.frontend, table).unwrap_or(false)) {
+            break;
+        }
+        cancel.check()?;
+        clock::sleep(5 * LOOK).await;
+    }
+    if has_captures {
+        // The last rows of a snapshot can be read after the next barrier.
+        dml::flush(session, cancel).await?;
     }
     Ok(Outcome::done(Tag::Plain("WAIT".into())))
 }

@@ -1,9 +1,10 @@
 //! Carries out bound statements: one file for each kind.
 //!
-//! [`query`] (SELECT), [`dml`] (INSERT, UPDATE, DELETE), [`ddl`] (CREATE, DROP), [`jobs`] (what is being created), [`alter`] (ALTER TABLE), [`replace`] (CREATE OR REPLACE), [`recover`], [`copy`], [`settings`] (SET, SHOW, EXPLAIN, BEGIN and its kin),
+//! [`query`] (SELECT), [`dml`] (INSERT, UPDATE, DELETE), [`ddl`] (CREATE, DROP), [`jobs`] (what is being created), [`alter`] (ALTER TABLE), [`replace`] (CREATE OR REPLACE), [`recover`], [`capture`] (change data capture), [`copy`], [`settings`] (SET, SHOW, EXPLAIN, BEGIN and its kin),
 //! [`named`] (PREPARE, EXECUTE), [`cursor`] (DECLARE, FETCH), [`follow`] (SUBSCRIBE), [`lookup`] (rows by key, without a statement), [`once`] (inserts that may be sent twice), [`store`] (VERIFY STORE, VACUUM FULL).
 
 pub mod alter;
+pub mod capture;
 mod compound;
 pub mod copy;
 pub mod cursor;
@@ -52,6 +53,12 @@ pub(crate) async fn run(session: &mut Session, prepared: &Prepared, parameters: 
         Box::pin(dml::write_collected(session, cancel)).await?;
     }
     let mut done = run_bound(session, &bound, parameters, cancel).await;
+    while done.as_ref().is_err_and(|error| error.sqlstate() == eddyline_serving::pin::INCOMPLETE) && is_read_first(&bound) {
+        cancel.check()?;
+        clock::sleep(INCOMPLETE_WAIT).await;
+        let bound = prepared.current_plan(session)?;
+        done = run_bound(session, &bound, parameters, cancel).await;
+    }
     for attempt in 0..ALTERED {
         match &done {
             Err(e) if is_repeatable(&bound, e) && is_alone(session, &bound) && is_outdated(session, version).await => {}
@@ -77,6 +84,17 @@ async fn run_bound(session: &mut Session, bound: &Bound, parameters: &[ArrayRef]
         Bound::Query(select) => Box::pin(query::select(session, select, parameters, cancel)).await,
         bound => dispatch(session, bound, parameters, cancel).await,
     }
+}
+
+/// Between two attempts to read tables that have only part of a source's transaction.
+const INCOMPLETE_WAIT: Duration = Duration::from_millis(20);
+
+/// Whether a statement has changed nothing when it fails to read.
+fn is_read_first(bound: &Bound) -> bool {
+    matches!(
+        bound,
+        Bound::Query(_) | Bound::Declare { .. } | Bound::CopyOut { .. } | Bound::Analyze { .. } | Bound::Execute { .. } | Bound::Dml(_)
+    )
 }
 
 /// How often a statement is run again because a table was altered meanwhile: for 2.5 s.
@@ -135,6 +153,7 @@ fn is_ddl(bound: &Bound) -> bool {
         Bound::InSteps { .. }
             | Bound::FindColumns { .. }
             | Bound::RefreshSchema(_)
+            | Bound::Capture(_)
             | Bound::ChangeCatalog { .. }
             | Bound::SetSecret { .. }
             | Bound::SetRole(_)
@@ -165,6 +184,7 @@ pub(crate) fn dispatch<'a>(
                 dispatch(session, &bound, &[], cancel).await
             }
             Bound::RefreshSchema(relation) => ddl::refresh_schema(session, relation, cancel).await,
+            Bound::Capture(statement) => Box::pin(capture::run(session, statement, cancel)).await,
             Bound::InSteps { statements, undo, tag } => in_steps(session, statements, undo.as_deref(), tag, cancel).await,
             Bound::SetRole(role) => roles::set(session, role, cancel).await,
             Bound::CreateToken(token) => crate::tokens::create(session, token, cancel).await,

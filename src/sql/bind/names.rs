@@ -115,6 +115,10 @@ impl Binder<'_> {
                 return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" is a subscription", relation.name))
                     .with_hint("Read its changes with SUBSCRIBE TO, or the rows of what it follows."));
             }
+            RelationKind::Source if relation.is_capture() => {
+                return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("source \"{}\" has no rows of its own", relation.name))
+                    .with_hint(format!("Read one of its tables: CREATE TABLE t (*) FROM {} TABLE 'schema.table'.", relation.name)));
+            }
             RelationKind::Source if !self.for_view => {
                 return Err(Error::user(SqlState::FEATURE_NOT_SUPPORTED, format!("\"{}\" is a source: it keeps no rows", relation.name))
                     .with_hint(format!(

@@ -129,6 +129,7 @@ pub(super) fn check(binder: &Binder<'_>, bound: &Bound) -> Result<()> {
         Bound::BackUp { .. } | Bound::DropBackup { .. } => only_superusers("make or drop backups"),
         Bound::Node(_) => only_superusers("change the cluster"),
         Bound::VerifyStore | Bound::Compact => only_superusers("work on the whole store"),
+        Bound::Capture(_) => Ok(()),
         Bound::Recover => only_superusers("let jobs of all users go on"),
         // The relations were checked when their names were looked up.
         Bound::Drop(_) | Bound::CopyOut { .. } | Bound::Analyze { .. } | Bound::Explain { .. } => Ok(()),
@@ -175,6 +176,7 @@ fn check_change(binder: &Binder<'_>, change: &CatalogChange) -> Result<()> {
         | CatalogChange::Comment { relation, .. }
         | CatalogChange::SetCursor { relation, .. }
         | CatalogChange::SetParallelism { relation, .. } => binder.own_relation(*relation),
+        CatalogChange::SetIncomplete { source, .. } => binder.own_relation(*source),
         CatalogChange::Swap { pairs } => pairs.iter().try_for_each(|(old, _)| binder.own_relation(*old)),
         CatalogChange::Follow { relation, .. } => binder.allow(Right::Select, &Object::Relation(*relation)),
         CatalogChange::AlterTable { relation, .. } => binder.own_relation(relation.id),

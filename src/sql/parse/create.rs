@@ -37,6 +37,10 @@ pub(crate) struct CreateTree {
     pub encode_options: BTreeMap<String, String>,
     /// `CREATE SINK .. FROM relation`.
     pub from: Option<ObjectName>,
+    /// `CREATE TABLE .. FROM source TABLE 'name'`.
+    pub captured: Option<(ObjectName, String)>,
+    /// A star stands among the columns.
+    pub has_star: bool,
     /// `CREATE SINK .. INTO table [(columns)]`.
     pub into: Option<(ObjectName, Vec<Named>)>,
     /// `CREATE SINK .. AS query`.
@@ -218,6 +222,8 @@ fn parse_relation(c: &mut Cursor<'_>, kind: RelationKind, temporary: bool) -> Re
         encode: String::new(),
         encode_options: BTreeMap::new(),
         from: None,
+        captured: None,
+        has_star: false,
         into: None,
         query: None,
         without_columns: None,
@@ -261,6 +267,10 @@ fn parse_relation(c: &mut Cursor<'_>, kind: RelationKind, temporary: bool) -> Re
             }
         } else if kind == RelationKind::Sink && c.eat_words(&["from"]) {
             tree.from = Some(c.object_name()?);
+        } else if kind == RelationKind::Table && c.eat_words(&["from"]) {
+            let source = c.object_name()?;
+            c.expect_words(&["table"])?;
+            tree.captured = Some((source, c.string()?));
         } else if kind == RelationKind::Sink && c.eat_words(&["into"]) {
             tree.into = Some((c.object_name()?, if c.at(&Token::LParen) { name_list(c)? } else { Vec::new() }));
         } else if kind == RelationKind::Sink && c.eat_words(&["as"]) {
@@ -269,10 +279,8 @@ fn parse_relation(c: &mut Cursor<'_>, kind: RelationKind, temporary: bool) -> Re
             c.eat_words(&["as"]);
             tree.query = Some(parse_query(c)?);
         } else {
-            if has_no_columns
-                && kind != RelationKind::Sink
-                && ["schema.registry", "schema.location"].iter().any(|name| tree.encode_options.contains_key(*name))
-            {
+            let has_schema = ["schema.registry", "schema.location"].iter().any(|name| tree.encode_options.contains_key(*name));
+            if has_no_columns && kind != RelationKind::Sink && (has_schema || tree.captured.is_some()) {
                 let (start, end) = c.byte_range();
                 let after = &c.text()[columns_at..end];
                 // A star stands for them.
@@ -343,6 +351,7 @@ fn parse_columns(c: &mut Cursor<'_>, tree: &mut CreateTree) -> Result<()> {
     loop {
         if c.eat(&Token::Mul) {
             // `(*, PRIMARY KEY (id))`: the columns are the registry's.
+            tree.has_star = true;
             if c.eat(&Token::RParen) {
                 return Ok(());
             }
@@ -454,7 +463,7 @@ pub(super) fn expression(c: &mut Cursor<'_>) -> Result<ast::Expr> {
 }
 
 /// `(a, b, c)`.
-fn name_list(c: &mut Cursor<'_>) -> Result<Vec<Named>> {
+pub(super) fn name_list(c: &mut Cursor<'_>) -> Result<Vec<Named>> {
     c.expect(&Token::LParen)?;
     let mut names = Vec::new();
     loop {

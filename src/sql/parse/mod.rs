@@ -5,6 +5,7 @@
 
 mod alter;
 mod balance;
+mod capture;
 mod client_text;
 mod create;
 mod cursor;
@@ -28,6 +29,7 @@ mod walk;
 mod weight;
 
 pub(crate) use alter::{AlterAction, AlterTree};
+pub(crate) use capture::CaptureTree;
 pub(crate) use client_text::client_queries;
 pub(crate) use create::{ColumnTree, CopySource, CopyTree, CreateTree, CreateViewTree, Named};
 pub(crate) use cursor::{Cursor, fold};

@@ -87,6 +87,7 @@ pub(crate) enum ObjectTree {
     Role(RoleTree),
     /// What they may do.
     Rights(RightsTree),
+    Capture(super::CaptureTree),
     /// REFRESH MATERIALIZED VIEW: it is up to date.
     Refresh {
         name: ObjectName,
@@ -139,6 +140,9 @@ fn parse_parallelism(c: &mut Cursor<'_>) -> Result<Option<ObjectTree>> {
 
 /// `None`: something else.
 pub(super) fn parse_object(c: &mut Cursor<'_>) -> Result<Option<Tree>> {
+    if let Some(capture) = super::capture::parse_capture(c)? {
+        return Ok(tree(ObjectTree::Capture(capture)));
+    }
     if c.eat_words(&["create", "secret"]) {
         let if_not_exists = c.if_not_exists();
         let name = c.identifier()?;
@@ -295,7 +299,7 @@ pub(super) fn parse_object(c: &mut Cursor<'_>) -> Result<Option<Tree>> {
 }
 
 /// `ALTER ... name VERB`, and nothing more: the verbs may be names in other statements. They are skipped if so.
-fn named_and<'v>(c: &mut Cursor<'_>, verbs: &[&'v str]) -> Option<(ObjectName, &'v str)> {
+pub(super) fn named_and<'v>(c: &mut Cursor<'_>, verbs: &[&'v str]) -> Option<(ObjectName, &'v str)> {
     let mut ahead = c.clone();
     ahead.next();
     ahead.next();

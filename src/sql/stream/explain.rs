@@ -338,6 +338,7 @@ fn fragments(graph: &FragmentGraph, catalog: &Catalog, lines: &mut Vec<String>) 
             Dispatch::Local => "local, with all watermarks".into(),
             Dispatch::Watermarks => "watermarks only".into(),
             Dispatch::Barriers => "barriers only".into(),
+            Dispatch::Addressed => "own packets".into(),
         };
         lines.push(format!("  {}: {from} -> fragment {}, columns {:?}, {how}", edge.id, edge.to, edge.columns));
     }
@@ -362,6 +363,7 @@ fn head(head: &Head, catalog: &Catalog) -> String {
             format!("Source {} ({})  [offsets table {offsets}]", relation_name(catalog, *relation), spec.connector)
         }
         Head::Dml { .. } => "Dml".to_string(),
+        Head::Capture(capture) => format!("Capture  [marks table {}]", capture.marks),
         Head::DynamicFilter(filter) => {
             let edges: Vec<String> = filter.edges().iter().map(ToString::to_string).collect();
             format!("DynamicFilter of edges {}  [state table {}]", edges.join(" and "), filter.state)

@@ -241,7 +241,7 @@ impl Builder {
         })
     }
 
-    fn open_source(&mut self, relation: &Relation, row_id: bool, schema: SchemaRef) -> Result<Open> {
+    pub(crate) fn open_source(&mut self, relation: &Relation, row_id: bool, schema: SchemaRef) -> Result<Open> {
         let spec = relation.spec.clone().ok_or_else(|| Error::internal(format!("source {} has no connector", relation.name)))?;
         let fields = vec![Field::new("split", DataType::Utf8, false), Field::new("offset", DataType::Utf8, false)];
         let offsets = self.table("offsets", fields, vec![0], 0);

@@ -7,6 +7,7 @@
 //! Invariant of the tree: a node's columns begin with those of the logical plan that it stands for, in order; hidden key columns follow.
 
 pub(crate) mod aggregate;
+pub(crate) mod capture;
 pub(crate) mod explain;
 pub(crate) mod fragment;
 pub(crate) mod join;

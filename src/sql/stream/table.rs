@@ -123,6 +123,9 @@ pub(crate) fn standalone(
 
 /// The job of a table: what INSERT sends and what its connector reads, spread by the key, into the table.
 pub(crate) fn plan_table(_binder: &Binder<'_>, relation: &Relation) -> Result<FragmentGraph> {
+    if let Some(source) = relation.captured_from() {
+        return super::capture::plan_table(relation, source);
+    }
     let mut builder = Builder::new(relation);
     let stored = relation.schema();
     let given: Vec<usize> = (0..relation.columns.len()).filter(|i| !relation.columns[*i].is_row_id()).collect();

@@ -65,6 +65,9 @@ fn bind_source(binder: &Binder<'_>, tree: &AlterTree, old: &Relation) -> Result<
     if old.kind != RelationKind::Source {
         return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" is not a source", old.name)));
     }
+    if old.is_capture() {
+        return Err(Error::unsupported("a source of change data capture has no columns").with_hint("Alter its table."));
+    }
     let mut new = old.clone();
     for action in &tree.actions {
         let AlterAction::Add { column, if_not_exists } = action else {
@@ -101,7 +104,12 @@ fn is_new_column(relation: &Relation, name: &str, if_not_exists: bool) -> Result
 /// Checks the new columns, and brings the connector and the definition in line with them.
 fn finish_relation(binder: &Binder<'_>, new: &mut Relation) -> Result<()> {
     let read = create::read_columns(new);
-    new.spec.iter_mut().for_each(|spec| spec.columns.clone_from(&read));
+    if let Some(spec) = &mut new.spec {
+        // A dropped column shifts those behind it.
+        spec.key = spec.key.iter().filter_map(|at| read.iter().position(|column| column.name == spec.columns[*at].name)).collect();
+        spec.columns = read;
+    }
+    new.captured_from().map_or(Ok(()), |_| super::capture::check_columns(new))?;
     super::user_types::check_enum_columns(binder, new)?;
     check_generated(binder, new)?;
     new.definition = format!("{};\n{}", new.definition, super::secrets::definition(new.kind, &binder.parsed.text));
@@ -177,6 +185,9 @@ impl Altering<'_, '_> {
         (column.nullable, column.required) = (true, !column.nullable);
         column.history = vec![(NOW, None)];
         let is_computed = column.default.as_deref().is_some_and(|d| !d.eq_ignore_ascii_case("null")) || column.generated.is_some();
+        if self.new.captured_from().is_some() && (is_computed || tree.numbered.is_some()) {
+            return Err(Error::unsupported("a new column of a captured table gets its values from the source, and has no default"));
+        }
         if self.new.append_only && (is_computed || tree.numbered.is_some()) {
             return Err(Error::unsupported("a column with a default cannot be added to an append-only table: its rows do not change")
                 .with_hint("Add it without one, then say ALTER COLUMN ... SET DEFAULT: older rows have NULL."));
@@ -220,7 +231,9 @@ impl Altering<'_, '_> {
                 format!("column \"{}\" has the table's watermark and cannot be dropped", column.name),
             ));
         }
-        self.no_connector("dropping")?;
+        if self.new.captured_from().is_none() {
+            self.no_connector("dropping")?;
+        }
         if self.new.columns.iter().filter(|c| !c.hidden).count() == 1 {
             return Err(Error::unsupported("the only column of a table cannot be dropped").with_hint("Drop the table."));
         }

@@ -2,13 +2,14 @@
 
 use super::sinks::sink_planned;
 use super::temporary::is_temporary;
-use super::{objects, sequences};
+use super::{capture, objects, sequences};
 use crate::bind::names::{Qualified, SYSTEM_SCHEMAS};
 use crate::bind::{Binder, Planned, dml};
 use crate::parse::{ColumnTree, CreateTree, CreateViewTree, Tree};
 use crate::statement::{Bound, CreateRelation, NEW_RELATION, ROW_ID};
 use crate::stream;
 use arrow::datatypes::{DataType, Field};
+use eddyline_protocol::capture::CAPTURED_TABLE;
 use eddyline_protocol::rights::{Object, Right};
 use eddyline_protocol::{ColumnDef, ConnectorSpec, FragmentGraph, Relation, RelationKind};
 use eddyline_types::{Error, Result, SqlState};
@@ -121,11 +122,20 @@ pub(crate) fn bind_relation(binder: &Binder<'_>, tree: &CreateTree) -> Result<Bo
         Place::Taken(existing) => return Ok(taken(&existing)),
         Place::Free(place) => place,
     };
+    if let Some((from, parts)) = tree.captured.as_ref().zip(tree.without_columns.as_ref()) {
+        return capture::bind_star(binder, tree, from, parts);
+    }
     if let Some((before, after)) = &tree.without_columns {
         let spec = connector(binder, tree)?.ok_or_else(no_connector)?;
         return Ok(Bound::FindColumns { spec: Box::new(spec), before: before.clone(), after: after.clone() });
     }
     let relation = binder.new_relation(place, tree.kind);
+    if tree.kind != RelationKind::Sink
+        && tree.captured.is_none()
+        && let Some(spec) = connector(binder, tree)?.filter(|spec| spec.is_capture() || spec.connector == CAPTURED_TABLE)
+    {
+        return capture::bind_source(tree, relation, spec);
+    }
     match tree.kind {
         RelationKind::Source => bind_source(binder, tree, relation),
         RelationKind::Table => bind_table(binder, tree, relation),
@@ -183,6 +193,9 @@ fn bind_table(binder: &Binder<'_>, tree: &CreateTree, mut relation: Relation) ->
         }
         relation.columns[position].nullable = false;
         relation.key.push(position);
+    }
+    if let Some(from) = &tree.captured {
+        return capture::bind_table(binder, tree, from, relation);
     }
     super::time::bind_time(binder, tree, &mut relation)?;
     relation.spec = spec(binder, tree, &relation)?;

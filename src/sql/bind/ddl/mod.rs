@@ -2,7 +2,8 @@
 
 pub(super) mod alter;
 pub(super) mod alter_checks;
-pub(super) mod comments;
+mod capture;
+mod comments;
 pub(super) mod create;
 pub(super) mod drop;
 pub(super) mod functions;

@@ -39,9 +39,13 @@ pub(crate) fn bind_object(binder: &Binder<'_>, tree: &ObjectTree) -> Result<Boun
         },
         ObjectTree::RefreshSchema { kind, name } => {
             let relation = binder.relation(name)?;
-            connector_of(&relation, *kind)?;
+            if connector_of(&relation, *kind)?.is_capture() || relation.captured_from().is_some() {
+                return Err(Error::unsupported("REFRESH SCHEMA is not supported for change data capture")
+                    .with_hint("Use ALTER TABLE ... ADD COLUMN, or SET auto.schema.change = 'true'."));
+            }
             Ok(Bound::RefreshSchema(Box::new(Relation::clone(&relation))))
         }
+        ObjectTree::Capture(tree) => super::capture::bind_statement(binder, tree),
         ObjectTree::Role(tree) => super::roles::bind_role(binder, tree),
         ObjectTree::Rights(tree) => crate::bind::rights::bind_rights(binder, tree),
         ObjectTree::CreateSubscription(tree) => crate::bind::utility::feed::bind_subscription(binder, tree),

@@ -18,6 +18,9 @@ impl Binder<'_> {
     pub(crate) fn target(&self, name: &ObjectName, verb: &str) -> Result<Arc<Relation>> {
         let relation = self.relation(name)?;
         let hint = match relation.kind {
+            RelationKind::Table if relation.captured_from().is_some() && relation.spec.as_ref().is_some_and(|spec| spec.key.is_empty()) => {
+                "A captured table without a key is changed only at its source."
+            }
             RelationKind::Table => return Ok(relation),
             RelationKind::Source => "A source is filled by its connector. Use a table for rows of your own.",
             RelationKind::View | RelationKind::MaterializedView => "Change the tables that it reads.",

@@ -1,0 +1,120 @@
+//! What CREATE, DROP and RESNAPSHOT do at the source.
+
+use super::contract::{Admin, Database, Definition};
+use super::options::{PUBLICATION, SERVER_ID, SLOT, SourceOptions, TableOptions};
+use super::table::{check_key, source_column};
+use crate::common;
+use crate::database::login::Dialect;
+use crate::database::{mysql, postgres};
+use eddyline_protocol::ConnectorSpec;
+use eddyline_protocol::capture::POSTGRES_CDC;
+use eddyline_types::{Error, Result, SqlState};
+use std::sync::Arc;
+
+/// What `(*)` stands for.
+#[derive(Clone, Debug)]
+pub struct TableColumns {
+    /// Names and types.
+    pub columns: Vec<(String, String)>,
+    /// The primary key, if there is one.
+    pub key: Vec<String>,
+}
+
+/// The options of a source, whose secrets are revealed.
+pub(super) fn source_options(spec: &ConnectorSpec) -> Result<Arc<SourceOptions>> {
+    SourceOptions::parse(&common::of_source(spec)?.own).map(Arc::new)
+}
+
+async fn connect(options: &Arc<SourceOptions>) -> Result<Box<dyn Admin>> {
+    Ok(match options.dialect {
+        Dialect::Postgres => Box::new(postgres::Source::connect(options).await?),
+        Dialect::MySql => Box::new(mysql::Source::connect(options).await?),
+    })
+}
+
+async fn describe(source: &ConnectorSpec, table: &ConnectorSpec) -> Result<(Box<dyn Admin>, Definition)> {
+    let options = source_options(source)?;
+    let name = TableOptions::parse(table)?.table(&options)?;
+    let mut admin = connect(&options).await?;
+    let definition = admin.describe(&name, false).await??;
+    Ok((admin, definition))
+}
+
+/// A new source with names for what it needs at the server, where the user gave none.
+pub fn with_generated_names(spec: &ConnectorSpec, source: &str) -> ConnectorSpec {
+    let (mut spec, random) = (spec.clone(), eddyline_env::random::next_u64() as u32);
+    if spec.connector == POSTGRES_CDC {
+        let plain: String = source.chars().filter(char::is_ascii_alphanumeric).take(40).collect();
+        let slot = spec.options.entry(SLOT.to_owned()).or_insert_with(|| format!("eddyline_{}_{random:08x}", plain.to_lowercase())).clone();
+        spec.options.entry(PUBLICATION.to_owned()).or_insert(slot);
+    } else {
+        spec.options.entry(SERVER_ID.to_owned()).or_insert_with(|| (random | 1 << 30).to_string());
+    }
+    spec
+}
+
+/// Whether two sources would take the same slot, or the same server ID, from each other.
+pub fn are_rivals(one: &ConnectorSpec, other: &ConnectorSpec) -> bool {
+    one.connector == other.connector
+        && ["hostname", "port", SLOT, SERVER_ID].iter().all(|name| one.options.get(*name) == other.options.get(*name))
+}
+
+pub(crate) fn validate(spec: &ConnectorSpec) -> Result<()> {
+    SourceOptions::parse(spec).map(drop)
+}
+
+pub(crate) fn validate_table(spec: &ConnectorSpec) -> Result<()> {
+    if !TableOptions::parse(spec)?.snapshot && spec.key.is_empty() {
+        return Err(Error::unsupported("snapshot = 'false' needs a table with a key")
+            .with_detail("Without a key, the deletion of a row that was never copied would cancel a later equal row."));
+    }
+    Ok(())
+}
+
+/// Checks the server, and creates the publication. The reader creates the slot.
+pub(crate) async fn set_up(spec: ConnectorSpec) -> Result<()> {
+    connect(&Arc::new(SourceOptions::parse(&spec)?)).await?.set_up().await
+}
+
+/// Removes the slot and the publication of a source that is dropped. MySQL keeps nothing for a replica.
+pub async fn tear_down(source: &ConnectorSpec) -> Result<()> {
+    let options = source_options(source)?;
+    if options.dialect == Dialect::MySql {
+        return Ok(());
+    }
+    postgres::Source::connect(&options).await?.tear_down().await
+}
+
+/// The names of the tables in a schema of the source.
+pub async fn schema_tables(source: &ConnectorSpec, schema: &str) -> Result<Vec<String>> {
+    connect(&source_options(source)?).await?.tables(schema).await
+}
+
+/// The columns of a table at the source.
+pub async fn columns(source: &ConnectorSpec, table: &ConnectorSpec) -> Result<TableColumns> {
+    let (_, Definition { columns, key, .. }) = describe(source, table).await?;
+    Ok(TableColumns { columns: columns.into_iter().map(|column| (column.name, column.sql_type)).collect(), key })
+}
+
+/// Checks that a table fits the one at the source, and puts that one into the log. `is_new`: all its columns must be there. Returns warnings.
+pub async fn attach(source: &ConnectorSpec, table: &ConnectorSpec, is_new: bool) -> Result<Vec<String>> {
+    let (mut admin, definition) = describe(source, table).await?;
+    if let Some(column) = table.columns.iter().find(|column| is_new && source_column(&definition, &column.name).is_none()) {
+        let known: Vec<&str> = definition.columns.iter().map(|column| column.name.as_str()).collect();
+        let message = format!("the log of table {} has no column \"{}\"", definition.name, column.name);
+        return Err(Error::user(SqlState::UNDEFINED_COLUMN, message).with_hint(format!("It has: {}.", known.join(", "))));
+    }
+    check_key(table, &definition)?;
+    admin.attach(&definition).await
+}
+
+/// Takes a dropped table out of the log, unless one of the `others` captures the same table.
+pub async fn detach(source: &ConnectorSpec, table: &ConnectorSpec, others: &[&ConnectorSpec]) -> Result<()> {
+    let options = source_options(source)?;
+    let name_of = |spec: &ConnectorSpec| TableOptions::parse(spec)?.table(&options);
+    let name = name_of(table)?;
+    if options.dialect == Dialect::MySql || others.iter().any(|other| name_of(other).is_ok_and(|other| other == name)) {
+        return Ok(());
+    }
+    postgres::Source::connect(&options).await?.detach(&name).await
+}

@@ -1,0 +1,287 @@
+//! What change data capture needs of a database server.
+
+use super::options::SourceOptions;
+use super::spool::Spool;
+use crate::database::{OwnedTask, TableName};
+use async_trait::async_trait;
+use eddyline_types::{Error, Result, SqlState};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::path::PathBuf;
+use std::str::FromStr;
+use std::sync::Arc;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
+
+/// The log no longer has the changes behind our position.
+pub(crate) const GAP: SqlState = SqlState("58P01");
+/// Memory for transactions that were read and not yet applied.
+const QUEUE_BYTES: usize = 16 << 20;
+/// What a transaction costs there beside its rows.
+const TRANSACTION_BYTES: usize = 1024;
+
+/// The error for changes that are lost.
+pub(crate) fn gap(reason: impl Display) -> Error {
+    Error::user(GAP, format!("changes are lost: {reason}"))
+        .with_hint("ALTER SOURCE ... RESNAPSHOT copies all its tables again, and ALTER TABLE ... RESNAPSHOT one of them.")
+}
+
+/// The error for a server or table that is not set up for capture.
+pub(crate) fn not_ready(message: impl Into<String>, remedy: impl Into<String>) -> Error {
+    Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, message).with_hint(remedy)
+}
+
+/// A column at the source.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SourceColumn {
+    pub name: String,
+    /// As the server spells it.
+    pub source_type: String,
+    /// MySQL's character set.
+    pub charset: Option<String>,
+    /// Our type for it.
+    pub sql_type: String,
+}
+
+/// A table at the source.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Definition {
+    pub name: TableName,
+    /// Those that the log has.
+    pub columns: Vec<SourceColumn>,
+    /// The columns by which the log names a row, in the order of their index. Empty: all of them.
+    pub key: Vec<String>,
+    pub is_partitioned: bool,
+    /// If this changes, the log may have left out changes.
+    pub identity: String,
+    /// If this changes, rows may have changed without an entry in the log.
+    pub layout: String,
+    pub estimated_rows: Option<u64>,
+}
+
+/// Key values by column, as text.
+pub(crate) type KeyValues = BTreeMap<String, String>;
+
+/// Which rows a snapshot reads.
+pub(crate) enum Rows<'a> {
+    /// In any order.
+    All,
+    /// The next ones in the source's order of keys, after these SQL constants. None: from the start.
+    After(&'a [String], usize),
+    /// Those of some keys.
+    Keys(&'a [KeyValues]),
+}
+
+/// Rows in the format of [`eddyline_formats::changes`].
+pub(crate) struct Packet {
+    pub bytes: Vec<u8>,
+    pub rows: usize,
+}
+
+/// Whether a snapshot has a transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Visibility {
+    Visible,
+    Invisible,
+    Unknown,
+}
+
+/// How far a log is read. Its text is stored.
+pub(crate) trait LogPosition: Clone + Display + FromStr<Err = Error> + Send + Sync + 'static {
+    /// A commit, or progress without one.
+    type Step: Clone + Display + Send + Sync + 'static;
+
+    fn advance(&mut self, step: &Self::Step);
+
+    /// Whether everything before the other one is before this one too.
+    fn includes(&self, other: &Self) -> bool;
+
+    /// Its place in the log of the server that it is read from, comparable to [`Backlog::end`].
+    fn offset(&self) -> u64;
+}
+
+/// Where a snapshot stands in the log.
+pub(crate) trait Cut<P: LogPosition>: Send + Sync {
+    /// No transaction that the snapshot has lies behind this [`LogPosition::offset`].
+    fn end(&self) -> u64;
+
+    fn sees(&self, step: &P::Step) -> Visibility;
+
+    /// `false`: it may lack a transaction before the position.
+    fn covers(&self, position: &P) -> bool;
+}
+
+/// What the log says of a table instead of its changed rows.
+#[derive(Clone, Debug)]
+pub(crate) enum Disturbance {
+    /// It must be copied again, for this reason.
+    Changed(&'static str),
+    /// It cannot be followed.
+    Unsupported(Error),
+}
+
+/// One committed transaction, or only progress.
+pub(crate) struct Transaction<S> {
+    pub step: S,
+    pub rows: Spool,
+    pub disturbed: Vec<(TableName, Disturbance)>,
+    _room: OwnedSemaphorePermit,
+}
+
+/// The writing end of a [`Log`].
+pub(crate) struct LogSender<S> {
+    transactions: mpsc::UnboundedSender<Result<Transaction<S>>>,
+    room: Arc<Semaphore>,
+    spool_dir: Arc<PathBuf>,
+}
+
+impl<S> LogSender<S> {
+    /// For the rows of a transaction.
+    pub fn spool(&self) -> Spool {
+        Spool::new(self.spool_dir.clone())
+    }
+
+    /// Waits while the queue is full.
+    pub async fn send(&self, step: S, rows: Spool, disturbed: Vec<(TableName, Disturbance)>) -> Result<()> {
+        let bytes = (rows.bytes(|_| true) + TRANSACTION_BYTES).min(QUEUE_BYTES / 2);
+        let closed = || Error::cancelled("the log is closed");
+        let room = self.room.clone().acquire_many_owned(bytes as u32).await.map_err(|_| closed())?;
+        self.transactions.send(Ok(Transaction { step, rows, disturbed, _room: room })).map_err(|_| closed())
+    }
+}
+
+impl<S> Transaction<S> {
+    /// Gives its room in the queue back, for who holds it while reading on.
+    pub fn leave_queue(&mut self) {
+        drop(self._room.split(self._room.num_permits()));
+    }
+
+    /// Whether it has rows of a table.
+    pub fn touches(&self, table: &TableName) -> bool {
+        self.rows.bytes(|name| name == table) > 0
+    }
+}
+
+/// Whole transactions in commit order. Dropping it closes its connection.
+pub(crate) struct Log<P: LogPosition> {
+    transactions: mpsc::UnboundedReceiver<Result<Transaction<P::Step>>>,
+    /// Up to where the server may discard its log.
+    pub acknowledged: watch::Sender<Option<P>>,
+    _task: OwnedTask,
+}
+
+impl<P: LogPosition> Log<P> {
+    /// Runs `read` until it fails or the log is dropped.
+    pub fn start<F>(spool_dir: PathBuf, read: impl FnOnce(LogSender<P::Step>, watch::Receiver<Option<P>>) -> F) -> Self
+    where
+        F: Future<Output = Result<std::convert::Infallible>> + Send + 'static,
+    {
+        let ((sender, transactions), (acknowledged, durable)) = (mpsc::unbounded_channel(), watch::channel(None));
+        let room = Arc::new(Semaphore::new(QUEUE_BYTES));
+        let reading = read(LogSender { transactions: sender.clone(), room, spool_dir: Arc::new(spool_dir) }, durable);
+        let task = eddyline_env::spawn::source(async move {
+            let Err(error) = reading.await;
+            // Nobody listens if the log was dropped.
+            let _ = sender.send(Err(error));
+        });
+        Log { transactions, acknowledged, _task: OwnedTask(task) }
+    }
+
+    /// Cancel-safe.
+    pub async fn next(&mut self) -> Result<Transaction<P::Step>> {
+        self.transactions.recv().await.unwrap_or_else(|| Err(Error::internal("the reader of the log ended")))
+    }
+
+    /// Whether `next` has to wait.
+    pub fn is_empty(&self) -> bool {
+        self.transactions.is_empty()
+    }
+}
+
+/// Where a log is opened.
+pub(crate) enum LogStart<P> {
+    At(P),
+    /// Wherever it begins now; an existing slot is taken over.
+    Anywhere,
+    /// At its end; an existing slot is replaced.
+    Anew,
+    /// At a snapshot that the connection then reads, and beside the source's own reader.
+    WithSnapshot,
+}
+
+/// A log that is open.
+pub(crate) struct OpenLog<P: LogPosition> {
+    pub log: Log<P>,
+    pub position: P,
+    /// For [`LogStart::WithSnapshot`]: the snapshot may have transactions of the log before this offset, and has none behind it.
+    pub uncertain_until: u64,
+}
+
+/// How far the server is ahead.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Backlog {
+    /// The offset of the log's end.
+    pub end: u64,
+    /// From the position to there.
+    pub bytes: Option<u64>,
+    /// Log that the server keeps for us.
+    pub retained_bytes: Option<u64>,
+}
+
+/// A connection for reading.
+///
+/// # Contract
+/// After an error the connection is dropped. Errors with [`GAP`] say that the log cannot be continued.
+#[async_trait]
+pub(crate) trait Database: Catalog + Sized + 'static {
+    type Position: LogPosition;
+    type Cut: Cut<Self::Position>;
+
+    /// The log does not name columns, so it is opened again when a definition changes.
+    const NEEDS_DEFINITIONS: bool;
+
+    async fn connect(options: &Arc<SourceOptions>) -> Result<Self>;
+
+    async fn open_log(
+        &mut self,
+        start: LogStart<Self::Position>,
+        tables: Vec<Definition>,
+        spool_dir: PathBuf,
+    ) -> Result<OpenLog<Self::Position>>;
+
+    /// Ends the connection's snapshot, if it has one, and takes a new one.
+    async fn begin(&mut self) -> Result<Self::Cut>;
+
+    /// Sends rows of the snapshot. For [`Rows::After`], returns the key of the last one as SQL constants.
+    async fn read(&mut self, table: &Definition, rows: Rows<'_>, out: mpsc::Sender<Packet>) -> Result<Vec<String>>;
+
+    /// Ends the snapshot.
+    async fn end(&mut self) -> Result<()>;
+
+    async fn backlog(&mut self, position: Option<&Self::Position>) -> Result<Backlog>;
+}
+
+/// What a server says of its tables.
+#[async_trait]
+pub(crate) trait Catalog: Send {
+    /// The inner error says why the table cannot be captured. `is_attached`: it must be in the log already.
+    async fn describe(&mut self, table: &TableName, is_attached: bool) -> Result<Result<Definition>>;
+
+    /// Open transactions that may have written to the table before it was in the log.
+    async fn writers(&mut self, _table: &Definition) -> Result<Vec<String>> {
+        Ok(Vec::new())
+    }
+}
+
+/// What DDL does at the source.
+#[async_trait]
+pub(crate) trait Admin: Catalog {
+    /// Checks settings and privileges, and creates what the source needs.
+    async fn set_up(&mut self) -> Result<()>;
+
+    /// The names of a schema's tables.
+    async fn tables(&mut self, schema: &str) -> Result<Vec<String>>;
+
+    /// Makes sure that a table can be read and is in the log. Returns warnings.
+    async fn attach(&mut self, table: &Definition) -> Result<Vec<String>>;
+}

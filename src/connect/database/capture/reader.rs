@@ -1,0 +1,508 @@
+//! The reader of a source: applies the log's transactions in order, and keeps its state among the source's offsets.
+//!
+//! Its state changes only together with the packets that it stands for, so after any error it goes on from that state with new connections.
+
+use super::CaptureContext;
+use super::contract::{Database, Definition, GAP, Log, LogPosition, LogStart, Packet, Transaction};
+use super::monitor::Monitor;
+use super::options::SourceOptions;
+use super::outbox::Outbox;
+use super::snapshot::Copier;
+use super::spool::TablePacket;
+use super::table::{Phase, Table, TableState};
+use crate::database::{OwnedTask, TableName};
+use crate::pending::Pending;
+use crate::{Offsets, SourceBatch, SourceReader, with_hint};
+use async_trait::async_trait;
+use eddyline_env::{clock, spawn};
+use eddyline_protocol::capture::{LOG_SPLIT, table_split};
+use eddyline_types::{Error, ErrorKind, ObjectId, Result};
+use futures::FutureExt;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::mpsc;
+
+/// Between two looks at what is durable and what the monitor has found.
+const TICK: Duration = Duration::from_millis(250);
+/// A position without changes is stored at most so often: each time costs a checkpoint.
+const IDLE_PROGRESS: Duration = Duration::from_secs(2);
+const FIRST_RETRY: Duration = Duration::from_millis(100);
+const LONGEST_RETRY: Duration = Duration::from_secs(5);
+const BATCHES_AHEAD: usize = 8;
+/// The note with a [`Partial`]; empty if there is none.
+pub(super) const PARTIAL_NOTE: &str = "-partial";
+
+/// A step of a database's log.
+pub(super) type Step<D> = <<D as Database>::Position as LogPosition>::Step;
+
+/// How much of a large transaction is applied.
+#[derive(Default, Serialize, Deserialize)]
+struct Partial {
+    commit: String,
+    /// By table at the source.
+    packets: BTreeMap<String, u64>,
+}
+
+struct Receiver {
+    batches: mpsc::Receiver<Result<SourceBatch>>,
+    _task: OwnedTask,
+}
+
+#[async_trait]
+impl SourceReader for Receiver {
+    async fn next(&mut self, _max_rows: usize) -> Result<Option<SourceBatch>> {
+        self.batches.recv().await.unwrap_or_else(|| Err(Error::internal("change data capture ended"))).map(Some)
+    }
+}
+
+/// The note with a table's state.
+pub(super) fn state_note(table: ObjectId) -> String {
+    format!("-{}", table_split(table))
+}
+
+/// A stored entry, unless it is missing or empty.
+pub(super) fn stored<T: serde::de::DeserializeOwned>(offsets: &Offsets, name: &str) -> Result<Option<T>> {
+    let text = offsets.get(name).filter(|text| !text.is_empty());
+    text.map(|text| serde_json::from_str(text).map_err(|e| Error::corruption(format!("offset \"{name}\" cannot be read: {e}")))).transpose()
+}
+
+/// The stored position in the log.
+pub(super) fn stored_position<P: LogPosition>(offsets: &Offsets) -> Result<Option<P>> {
+    offsets.get(LOG_SPLIT).filter(|text| !text.is_empty()).map(|text| text.parse()).transpose()
+}
+
+fn json(value: &impl Serialize) -> String {
+    serde_json::to_string(value).expect("its maps have text keys")
+}
+
+/// Starts a reader. A rate limit of 0 is a pause.
+pub(super) fn open<D: Database>(
+    options: Arc<SourceOptions>,
+    context: CaptureContext,
+    offsets: Offsets,
+    rate_limit: Option<u64>,
+) -> Result<Box<dyn SourceReader>> {
+    let (sender, batches) = mpsc::channel(BATCHES_AHEAD);
+    let position: Option<D::Position> = stored_position(&offsets)?;
+    let label = [("relation", context.source.to_string())];
+    let capture = Capture::<D> {
+        monitor: Monitor::start::<D>(options.clone(), context.source, position.clone()),
+        partial: stored(&offsets, PARTIAL_NOTE)?,
+        changes: metrics::counter!("eddyline_cdc_changes_total", &label),
+        stale_tables: metrics::gauge!("eddyline_cdc_stale_tables", &label),
+        options,
+        context,
+        position,
+        tables: BTreeMap::new(),
+        targets: BTreeMap::new(),
+        outbox: Outbox::new(sender, rate_limit),
+        sent: Offsets::new(),
+        restored: offsets,
+        rate_limit,
+        is_lost: false,
+        replaces_slot: false,
+        tick_at: clock::now(),
+        progress_at: clock::now(),
+        altering: Pending::idle(),
+        altered: None,
+    };
+    Ok(Box::new(Receiver { batches, _task: OwnedTask(spawn::source(capture.run())) }))
+}
+
+/// See the module's documentation.
+pub(super) struct Capture<D: Database> {
+    pub options: Arc<SourceOptions>,
+    pub context: CaptureContext,
+    /// After the last transaction that is applied whole.
+    pub position: Option<D::Position>,
+    partial: Option<Partial>,
+    pub tables: BTreeMap<ObjectId, Table<Step<D>>>,
+    /// Our tables, by their table at the source.
+    targets: BTreeMap<TableName, Vec<ObjectId>>,
+    pub outbox: Outbox,
+    /// The offsets that it started with, less those of tables that it has taken up.
+    restored: Offsets,
+    /// The position and the partial transaction as they were last sent.
+    sent: Offsets,
+    monitor: Monitor<D::Position>,
+    pub rate_limit: Option<u64>,
+    /// The log has a gap.
+    is_lost: bool,
+    replaces_slot: bool,
+    tick_at: clock::Instant,
+    progress_at: clock::Instant,
+    /// An ALTER TABLE that follows the source, with its table and column.
+    altering: Pending<Result<()>>,
+    altered: Option<(ObjectId, String)>,
+    changes: metrics::Counter,
+    stale_tables: metrics::Gauge,
+}
+
+impl<D: Database> Drop for Capture<D> {
+    fn drop(&mut self) {
+        self.stale_tables.set(0.0);
+    }
+}
+
+impl<D: Database> Capture<D> {
+    async fn run(mut self) {
+        let mut wait = FIRST_RETRY;
+        let failure = loop {
+            let began = clock::now();
+            let Err(error) = self.follow().await;
+            if self.outbox.is_inside() || error.kind() == ErrorKind::Cancelled {
+                break error;
+            }
+            wait = if began.elapsed() > LONGEST_RETRY { FIRST_RETRY } else { (wait * 2).min(LONGEST_RETRY) };
+            if let Err(error) = self.recover(&error, wait).await {
+                break error;
+            }
+        };
+        self.outbox.fail(failure).await;
+    }
+
+    /// Reports an error, and waits before the next attempt. After a gap, starts a new log if nobody relies on the old one or the user asks for it.
+    async fn recover(&mut self, error: &Error, wait: Duration) -> Result<()> {
+        let outage = Some(with_hint(error));
+        if self.outbox.outage != outage {
+            tracing::warn!(source = %self.context.source, error = crate::redact::for_log(error), "change data capture is interrupted");
+        }
+        self.tables.values_mut().for_each(Table::interrupt);
+        (self.outbox.outage, self.is_lost) = (outage, error.sqlstate() == GAP);
+        let until = clock::now() + wait;
+        while clock::now() < until {
+            self.read_catalog()?;
+            let states = || self.tables.values().map(|table| &table.state);
+            if self.is_lost && self.position.is_some() && (states().any(|state| state.is_requested) || states().all(|state| !state.follows))
+            {
+                for table in self.tables.values_mut() {
+                    match table.is_copying() {
+                        true => table.disturb(&super::contract::Disturbance::Changed("a gap in the log")),
+                        false => table.make_stale(error),
+                    }
+                }
+                (self.position, self.partial, self.replaces_slot, self.is_lost, self.outbox.outage) = (None, None, true, false, None);
+                return self.flush(true).await;
+            }
+            self.flush(true).await?;
+            if self.is_lost && self.is_incomplete() {
+                // The rest of the transaction will never come.
+                self.context.host.set_incomplete(false).await.unwrap_or_else(|error| tracing::warn!(%error, "readers still wait"));
+            }
+            clock::sleep(TICK.min(wait)).await;
+        }
+        Ok(())
+    }
+
+    /// Follows the log and copies tables, for as long as the log's connection works.
+    async fn follow(&mut self) -> Result<Infallible> {
+        self.read_catalog()?;
+        self.flush(true).await?;
+        if self.partial.is_none() && self.is_incomplete() {
+            self.release_readers().await?;
+        }
+        while self.rate_limit == Some(0) {
+            clock::sleep(4 * TICK).await;
+            self.read_catalog()?;
+            self.flush(false).await?;
+        }
+        let mut copier = Copier::new(D::connect(&self.options).await?);
+        let mut definitions = self.definitions();
+        let mut log = self.open_log(&mut copier).await?;
+        loop {
+            if self.context.catalog.has_changed().unwrap_or(false) {
+                self.read_catalog()?;
+            }
+            if clock::now() >= self.tick_at {
+                self.tick(&log).await?;
+            }
+            let due = self.prepare_copy(&mut copier).await?;
+            if D::NEEDS_DEFINITIONS && self.tables.values().any(|table| table.is_dirty) || due.is_some() {
+                let now = self.definitions();
+                if D::NEEDS_DEFINITIONS && !now.iter().map(|d| (&d.name, &d.layout)).eq(definitions.iter().map(|d| (&d.name, &d.layout))) {
+                    drop(log);
+                    (definitions, log) = (now, self.open_log(&mut copier).await?);
+                }
+            }
+            if let Some(table) = due {
+                self.copy_chunk(table, &mut copier, &mut log).await?;
+            }
+            if self.tables.values().any(|table| table.is_dirty) {
+                self.flush(false).await?;
+            }
+            self.stream(&mut log, &mut copier).await?;
+        }
+    }
+
+    /// Applies transactions and rows of a running scan until something else is due.
+    async fn stream(&mut self, log: &mut Log<D::Position>, copier: &mut Copier<D>) -> Result<()> {
+        let until = self.next_chunk_at(copier).map_or(self.tick_at, |at| at.min(self.tick_at));
+        let mut catalog = self.context.catalog.clone();
+        loop {
+            // What has arrived goes first, but cannot keep the rest waiting.
+            for _ in 0..1024 {
+                if log.is_empty() {
+                    break;
+                }
+                self.apply(log.next().await?).await?;
+            }
+            let now = clock::now();
+            if self.outbox.deadline().is_some_and(|deadline| deadline <= now) {
+                self.flush(false).await?;
+            }
+            if now >= until {
+                return Ok(());
+            }
+            let flush_at = self.outbox.deadline();
+            tokio::select! {
+                // While packets linger, transactions collect in the queue without waking this task.
+                transaction = log.next(), if flush_at.is_none() => self.apply(transaction?).await?,
+                packet = copier.scanned() => if self.take_scanned(packet, copier).await? { return Ok(()) },
+                Ok(()) = catalog.changed() => return Ok(()),
+                () = clock::sleep_until(flush_at.map_or(until, |at| at.min(until))) => {}
+            }
+        }
+    }
+
+    fn definitions(&self) -> Vec<Definition> {
+        let by_name: BTreeMap<_, _> =
+            self.tables.values().filter_map(|table| Some((&table.name, table.state.definition.as_ref()?))).collect();
+        by_name.into_values().cloned().collect()
+    }
+
+    async fn open_log(&mut self, copier: &mut Copier<D>) -> Result<Log<D::Position>> {
+        let start = match self.position.clone() {
+            Some(position) => LogStart::At(position),
+            None if self.replaces_slot => LogStart::Anew,
+            None => LogStart::Anywhere,
+        };
+        let opened = copier.database(&self.options).await?.open_log(start, self.definitions(), self.context.spool_dir.clone()).await?;
+        (self.position, self.replaces_slot, self.is_lost, self.outbox.outage) = (Some(opened.position), false, false, None);
+        self.flush(true).await?;
+        Ok(opened.log)
+    }
+
+    /// Takes up new tables, follows altered ones and forgets dropped ones.
+    fn read_catalog(&mut self) -> Result<()> {
+        let catalog = self.context.catalog.borrow_and_update().clone();
+        // A table that is visible is attached to the source, and stays so after a crash.
+        for relation in catalog.captured_tables(self.context.source).filter(|relation| catalog.is_visible(relation.id)) {
+            match self.tables.get_mut(&relation.id) {
+                Some(table) if Arc::ptr_eq(&table.relation, relation) => {}
+                Some(table) => table.take_relation(relation)?,
+                None => {
+                    let state = stored::<TableState>(&self.restored, &state_note(relation.id))?;
+                    self.restored.remove(&state_note(relation.id));
+                    self.tables.insert(relation.id, Table::new(relation, &self.options, state)?);
+                }
+            }
+        }
+        self.tables.retain(|id, _| catalog.relations.contains_key(id));
+        self.targets.clear();
+        self.tables.iter().for_each(|(id, table)| self.targets.entry(table.name.clone()).or_default().push(*id));
+        Ok(())
+    }
+
+    /// Acknowledges what is durable, and acts on what the monitor has found.
+    async fn tick(&mut self, log: &Log<D::Position>) -> Result<()> {
+        self.tick_at = clock::now() + TICK;
+        let is_sweeping = self.tables.values().any(|table| table.state.phase == Phase::Sweeping);
+        let is_durable = log.acknowledged.borrow().as_ref().map(ToString::to_string).as_ref() == self.sent.get(LOG_SPLIT);
+        if is_sweeping || !is_durable {
+            let durable = self.context.host.durable_offsets().await?;
+            log.acknowledged.send_replace(stored_position(&durable)?);
+            self.sweep(&durable).await?;
+        }
+        let found = std::mem::take(&mut self.monitor.board.lock().definitions);
+        for (id, version, definition) in found {
+            if let Some(table) = self.tables.get_mut(&id).filter(|table| table.version == version && table.state.phase != Phase::Pending) {
+                table.observe(definition, D::NEEDS_DEFINITIONS);
+            }
+        }
+        let live = self.tables.iter().filter(|(_, table)| !matches!(table.state.phase, Phase::Stale(_) | Phase::Pending));
+        self.monitor.board.lock().tables = live.map(|(id, table)| (*id, table.version, table.name.clone())).collect();
+        self.change_schemas();
+        if self.tables.values().any(|table| table.is_dirty) && D::NEEDS_DEFINITIONS {
+            // The caller looks at their definitions first.
+            return Ok(());
+        }
+        self.flush(false).await
+    }
+
+    /// Ends the snapshots that have only their sweep left. The sweep reads the table as of a barrier, so one must lie behind the snapshot's rows.
+    async fn sweep(&mut self, durable: &Offsets) -> Result<()> {
+        for (id, table) in self.tables.iter_mut().filter(|(_, table)| table.state.phase == Phase::Sweeping) {
+            let stored = stored::<TableState>(durable, &state_note(*id))?;
+            if stored.is_some_and(|stored| stored.generation == table.state.generation) {
+                self.outbox.push(table.envelope(), &Packet { bytes: Vec::new(), rows: 0 }).await?;
+                (table.state.phase, table.is_dirty) = (Phase::Streaming, true);
+            }
+        }
+        self.outbox.end_transaction();
+        Ok(())
+    }
+
+    /// Follows new and dropped columns, one at a time. A statement that succeeds restarts this reader.
+    fn change_schemas(&mut self) {
+        if let Some((id, column)) = self.altered.take() {
+            match (self.altering.wait().now_or_never(), self.tables.get_mut(&id)) {
+                (None, _) => self.altered = Some((id, column)),
+                (Some(Ok(Err(error))), Some(table)) if error.kind() == ErrorKind::User => table.give_up_schema_change(column, &error),
+                (Some(_), _) => {}
+            }
+            return;
+        }
+        for (id, table) in &mut self.tables {
+            if let Some((statement, column)) = table.schema_change(table.options.changes_schema.unwrap_or(self.options.changes_schema)) {
+                let host = self.context.host.clone();
+                self.altering.start("schema change of a captured table", || async move { host.execute(statement).await });
+                self.altered = Some((*id, column));
+                return;
+            }
+        }
+    }
+
+    /// Whether a transaction is applied over several epochs.
+    pub fn is_large(&self, transaction: &Transaction<Step<D>>) -> bool {
+        let limit = self.context.transaction_bytes;
+        let is_followed = |name: &TableName| self.targets.get(name).is_some_and(|ids| ids.iter().any(|id| self.tables[id].state.follows));
+        transaction.rows.bytes(|_| true) > limit && transaction.rows.bytes(is_followed) > limit
+            || self.partial.as_ref().is_some_and(|partial| partial.commit == transaction.step.to_string())
+    }
+
+    /// Applies the next transaction of the log.
+    pub async fn apply(&mut self, transaction: Transaction<Step<D>>) -> Result<()> {
+        if self.is_large(&transaction) {
+            return self.apply_large(transaction).await;
+        }
+        self.forward(transaction).await?;
+        self.end_transaction().await
+    }
+
+    /// A barrier may follow here.
+    pub async fn end_transaction(&mut self) -> Result<()> {
+        self.outbox.end_transaction();
+        if self.outbox.is_due() { self.flush(false).await } else { Ok(()) }
+    }
+
+    /// Sends a transaction's packets, and moves the position behind it. No barrier may follow yet.
+    pub async fn forward(&mut self, transaction: Transaction<Step<D>>) -> Result<()> {
+        self.note(&transaction);
+        for packet in transaction.rows.into_packets() {
+            self.forward_packet(packet?).await?;
+        }
+        self.position.iter_mut().for_each(|position| position.advance(&transaction.step));
+        Ok(())
+    }
+
+    /// Tells the tables what a transaction means for their snapshots.
+    fn note(&mut self, transaction: &Transaction<Step<D>>) {
+        for (name, disturbance) in &transaction.disturbed {
+            self.tables.values_mut().filter(|table| table.name == *name).for_each(|table| table.disturb(disturbance));
+        }
+        for (name, moved) in transaction.rows.tables() {
+            for id in self.targets.get(name).into_iter().flatten() {
+                if let Some(table) = self.tables.get_mut(id).filter(|table| table.is_copying()) {
+                    table.note_moved(moved);
+                    table.note_applied(&transaction.step);
+                }
+            }
+        }
+    }
+
+    async fn forward_packet(&mut self, TablePacket { layout, packet, truncates }: TablePacket) -> Result<()> {
+        for id in self.targets.get(&layout.table).into_iter().flatten() {
+            let Some(table) = self.tables.get_mut(id).filter(|table| table.state.follows) else { continue };
+            if truncates {
+                table.note_truncate();
+            }
+            self.outbox.push(table.envelope(), &packet).await?;
+            self.changes.increment(packet.rows as u64);
+        }
+        Ok(())
+    }
+
+    /// Lets barriers pass between the packets, so that operators can write their state and evict it. Readers wait until the end is durable.
+    async fn apply_large(&mut self, transaction: Transaction<Step<D>>) -> Result<()> {
+        self.flush(false).await?;
+        self.context.host.set_incomplete(true).await?;
+        self.note(&transaction);
+        let commit = transaction.step.to_string();
+        let mut skipped =
+            self.partial.as_ref().filter(|partial| partial.commit == commit).map(|partial| partial.packets.clone()).unwrap_or_default();
+        self.partial = Some(Partial { commit, packets: skipped.clone() });
+        let mut undurable_bytes = 0;
+        for packet in transaction.rows.into_packets() {
+            let packet = packet?;
+            let name = packet.layout.table.to_string();
+            if let Some(left @ 1..) = skipped.get_mut(&name) {
+                *left -= 1;
+                continue;
+            }
+            undurable_bytes += packet.packet.bytes.len();
+            self.forward_packet(packet).await?;
+            *self.partial.get_or_insert_default().packets.entry(name).or_default() += 1;
+            self.end_transaction().await?;
+            if undurable_bytes > self.context.transaction_bytes {
+                undurable_bytes = 0;
+                self.wait_durable().await?;
+            }
+        }
+        self.partial = None;
+        self.position.iter_mut().for_each(|position| position.advance(&transaction.step));
+        self.release_readers().await
+    }
+
+    fn is_incomplete(&self) -> bool {
+        self.context.catalog.borrow().incomplete.contains(&self.context.source)
+    }
+
+    /// Returns when everything that was applied is durable.
+    async fn wait_durable(&mut self) -> Result<()> {
+        self.flush(true).await?;
+        loop {
+            self.context.host.request_checkpoint().await?;
+            let durable = self.context.host.durable_offsets().await?;
+            if self.sent.iter().all(|(name, sent)| durable.get(name) == Some(sent)) {
+                return Ok(());
+            }
+            clock::sleep(Duration::from_millis(20)).await;
+        }
+    }
+
+    async fn release_readers(&mut self) -> Result<()> {
+        self.wait_durable().await?;
+        self.context.host.set_incomplete(false).await
+    }
+
+    /// Sends what waits, with the state after it. Unless `is_urgent`, a new position alone may wait.
+    pub async fn flush(&mut self, is_urgent: bool) -> Result<()> {
+        let mut offsets = Offsets::new();
+        for (id, table) in self.tables.iter_mut().filter(|(_, table)| table.is_dirty) {
+            table.is_dirty = false;
+            offsets.extend([(state_note(*id), json(&table.state)), (table_split(*id), json(&table.status()))]);
+        }
+        let now = clock::now();
+        if is_urgent || !offsets.is_empty() || self.outbox.deadline().is_some() || now >= self.progress_at {
+            let position = self.position.as_ref().map(ToString::to_string).unwrap_or_default();
+            for (name, value) in [(LOG_SPLIT, position), (PARTIAL_NOTE, self.partial.as_ref().map(json).unwrap_or_default())] {
+                if self.sent.insert(name.to_owned(), value.clone()).as_ref() != Some(&value) {
+                    offsets.insert(name.to_owned(), value);
+                    self.progress_at = now + IDLE_PROGRESS;
+                }
+            }
+        }
+        let stale = self.tables.values().filter(|table| self.is_lost || matches!(table.state.phase, Phase::Stale(_))).count();
+        self.stale_tables.set(stale as f64);
+        let status = {
+            let mut board = self.monitor.board.lock();
+            board.position.clone_from(&self.position);
+            board.status.is_lost = self.is_lost;
+            json(&board.status)
+        };
+        self.outbox.close(offsets, Offsets::from([(LOG_SPLIT.to_owned(), status)])).await
+    }
+}

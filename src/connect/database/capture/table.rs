@@ -1,0 +1,320 @@
+//! One captured table: how far its copy is, and what starts it again.
+
+use super::contract::{Definition, Disturbance, KeyValues};
+use super::options::{SourceOptions, TableOptions};
+use super::spool::MAX_MOVED_KEYS;
+use crate::database::TableName;
+use crate::with_hint;
+use eddyline_env::clock;
+use eddyline_protocol::capture::{Envelope, TablePhase, TableStatus};
+use eddyline_protocol::{ConnectorSpec, Relation};
+use eddyline_types::{Error, Result};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// Rows of a snapshot's first chunk. Later ones are sized by their bytes.
+const FIRST_CHUNK_ROWS: usize = 256;
+
+/// How far a copy is.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Phase {
+    /// A snapshot is to begin.
+    #[default]
+    Pending,
+    /// Keys up to these SQL constants are copied.
+    Copying(Vec<String>),
+    /// Rows that the snapshot did not have are to be deleted.
+    Sweeping,
+    Streaming,
+    /// Changes were missed, for this reason. The table keeps its rows until RESNAPSHOT.
+    Stale(String),
+}
+
+/// What is stored of a table, among the source's offsets.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct TableState {
+    pub phase: Phase,
+    /// Counts snapshots, and TRUNCATEs of a table without a key.
+    pub generation: u64,
+    /// Changes of the log go to the table.
+    pub follows: bool,
+    /// A snapshot reads rows.
+    pub copies: bool,
+    /// Rows that the snapshot has read.
+    pub rows: u64,
+    /// Keys that a row has moved to, possibly before it was copied.
+    pub rereads: Vec<KeyValues>,
+    /// The last RESNAPSHOT that was seen.
+    pub request: String,
+    /// That one has not begun.
+    pub is_requested: bool,
+    pub definition: Option<Definition>,
+    /// Our columns when the snapshot began.
+    pub columns: Vec<String>,
+    /// Columns at the source whose arrival or removal was dealt with.
+    pub known: Option<BTreeSet<String>>,
+    /// Why it was last copied again, or why a schema change was not followed.
+    pub note: Option<String>,
+}
+
+/// A table with what is not stored of it. `S`: a step of the log.
+pub(super) struct Table<S> {
+    pub relation: Arc<Relation>,
+    pub options: TableOptions,
+    pub name: TableName,
+    pub state: TableState,
+    /// `state` or `trouble` has changed since it was sent.
+    pub is_dirty: bool,
+    /// Counts the definitions that it has taken or given up, so that an older one is not taken for news.
+    pub version: u64,
+    /// The transactions that a snapshot waits for; `None`: the source was not asked yet.
+    pub writers: Option<Vec<String>>,
+    /// Commits that were applied since its last chunk. The next snapshot must have them.
+    pub applied: Vec<S>,
+    pub next_chunk_at: clock::Instant,
+    pub chunk_rows: usize,
+    /// Why its snapshot does not go on.
+    pub trouble: Option<String>,
+}
+
+/// The position of a column among those at the source. An exact match goes before one in another case.
+pub(super) fn source_column(definition: &Definition, name: &str) -> Option<usize> {
+    eddyline_formats::changes::find_column(definition.columns.iter().map(|column| column.name.as_str()), name)
+}
+
+/// Whether our key has the columns by which the log names rows.
+pub(super) fn check_key(spec: &ConnectorSpec, definition: &Definition) -> Result<()> {
+    let ours = spec.key.iter().map(|at| source_column(definition, &spec.columns[*at].name).map(|at| &definition.columns[at].name));
+    if ours.collect::<BTreeSet<_>>() == definition.key.iter().map(Some).collect() {
+        return Ok(());
+    }
+    let (message, remedy) = match definition.key.join(", ") {
+        key if key.is_empty() => (format!("table {} has no key at the source", definition.name), "without a PRIMARY KEY".to_owned()),
+        key => (format!("the key of table {} at the source is ({key})", definition.name), format!("with PRIMARY KEY ({key})")),
+    };
+    Err(Error::user(eddyline_types::SqlState::INVALID_TABLE_DEFINITION, message)
+        .with_hint(format!("Create the table {remedy}, or with (*).")))
+}
+
+impl<S> Table<S> {
+    /// A table as it was stored, or a new one.
+    pub fn new(relation: &Arc<Relation>, source: &SourceOptions, stored: Option<TableState>) -> Result<Self> {
+        let options = TableOptions::parse(&relation.spec.clone().unwrap_or_default())?;
+        let mut table = Table {
+            relation: relation.clone(),
+            name: options.table(source)?,
+            state: stored.unwrap_or_else(|| TableState { copies: options.snapshot, ..TableState::default() }),
+            options,
+            is_dirty: true,
+            version: 0,
+            writers: None,
+            applied: Vec::new(),
+            next_chunk_at: clock::now(),
+            chunk_rows: FIRST_CHUNK_ROWS,
+            trouble: None,
+        };
+        table.interrupt();
+        table.take_relation(relation)?;
+        Ok(table)
+    }
+
+    pub fn spec(&self) -> &ConnectorSpec {
+        self.relation.spec.as_ref().expect("its options were parsed")
+    }
+
+    pub fn has_key(&self) -> bool {
+        !self.spec().key.is_empty()
+    }
+
+    pub fn is_copying(&self) -> bool {
+        matches!(self.state.phase, Phase::Pending | Phase::Copying(_))
+    }
+
+    /// Follows ALTER TABLE.
+    pub fn take_relation(&mut self, relation: &Arc<Relation>) -> Result<()> {
+        self.relation = relation.clone();
+        self.options = TableOptions::parse(self.spec())?;
+        if self.state.request != self.options.request {
+            let state = &mut self.state;
+            (state.request, state.is_requested, state.copies) = (self.options.request.clone(), true, true);
+            (state.definition, state.phase, state.note) = (None, Phase::Pending, None);
+            self.restart();
+        }
+        let columns: Vec<String> = self.spec().columns.iter().map(|column| column.name.clone()).collect();
+        if columns != self.state.columns {
+            // Rows without a key are told apart by all their values.
+            let needs_copy = !self.has_key() || columns.iter().any(|name| !self.state.columns.contains(name));
+            (self.state.columns, self.is_dirty) = (columns, true);
+            if needs_copy && self.state.copies {
+                self.restart();
+            }
+        }
+        Ok(())
+    }
+
+    /// Copies it again from the start, unless it is stale.
+    pub fn restart(&mut self) {
+        if !matches!(self.state.phase, Phase::Stale(_)) {
+            (self.state.phase, self.state.rows) = (Phase::Pending, 0);
+            self.state.rereads.clear();
+            (self.is_dirty, self.writers, self.next_chunk_at) = (true, None, clock::now());
+            self.version += 1;
+        }
+    }
+
+    /// The connection of its snapshot is gone. Without a key there is no place to resume at.
+    pub fn interrupt(&mut self) {
+        if !self.has_key() && matches!(self.state.phase, Phase::Copying(_)) {
+            self.restart();
+        }
+    }
+
+    pub fn make_stale(&mut self, reason: &Error) {
+        tracing::warn!(table = self.relation.name, error = crate::redact::for_log(reason), "a captured table is stale");
+        let reason = format!("{}.", with_hint(reason).trim_end_matches('.'));
+        let remedy = if reason.contains("RESNAPSHOT") { "" } else { " ALTER TABLE ... RESNAPSHOT copies it again." };
+        (self.state.phase, self.state.follows, self.state.is_requested) = (Phase::Stale(format!("{reason}{remedy}")), false, false);
+        (self.is_dirty, self.trouble) = (true, None);
+    }
+
+    /// Takes what the log says instead of rows.
+    pub fn disturb(&mut self, disturbance: &Disturbance) {
+        match disturbance {
+            Disturbance::Changed(reason) => {
+                let note = self.state.follows.then(|| format!("copied again after {reason}"));
+                (self.state.follows, self.state.copies) = (false, self.state.copies || self.state.follows);
+                self.state.note = note.or(self.state.note.take());
+                self.restart();
+            }
+            Disturbance::Unsupported(reason) => self.make_stale(reason),
+        }
+    }
+
+    /// Takes what the source says of the table now. `needs_definitions`: see [`super::contract::Database`].
+    pub fn observe(&mut self, found: Result<Definition>, needs_definitions: bool) {
+        if matches!(self.state.phase, Phase::Stale(_)) {
+            return;
+        }
+        let new = match found.and_then(|new| check_key(self.spec(), &new).map(|()| new)) {
+            Ok(new) => new,
+            Err(reason) => return self.make_stale(&reason),
+        };
+        match &self.state.definition {
+            Some(old) if old.identity != new.identity => {
+                let message = format!("table {} was replaced at the source, or its publication was changed", self.name);
+                return self.make_stale(&Error::unavailable(message));
+            }
+            Some(old) if old.layout == new.layout && self.state.phase != Phase::Pending => return,
+            Some(old) if old.layout != new.layout && needs_definitions => self.disturb(&Disturbance::Changed("a schema change")),
+            Some(old) if old.layout != new.layout && self.state.copies => self.restart(),
+            Some(_) | None => {}
+        }
+        self.state.known.get_or_insert_with(|| new.columns.iter().map(|column| column.name.clone()).collect());
+        self.is_dirty |= self.state.definition.as_ref() != Some(&new);
+        self.state.definition = Some(new);
+        self.version += 1;
+    }
+
+    /// Takes keys that rows have moved to without all their values.
+    pub fn note_moved(&mut self, keys: &[KeyValues]) {
+        if keys.is_empty() || !matches!(self.state.phase, Phase::Copying(_)) {
+            return;
+        }
+        self.state.rereads.extend_from_slice(keys);
+        self.is_dirty = true;
+        if self.state.rereads.len() > MAX_MOVED_KEYS {
+            self.restart();
+        }
+    }
+
+    /// The source has truncated it.
+    pub fn note_truncate(&mut self) {
+        if !self.has_key() {
+            self.state.generation += 1;
+            self.is_dirty = true;
+            // What is left of the snapshot is older.
+            if matches!(self.state.phase, Phase::Copying(_) | Phase::Sweeping) {
+                self.state.phase = Phase::Streaming;
+            }
+        }
+    }
+
+    /// All rows of the snapshot are sent.
+    pub fn finish_copy(&mut self) {
+        self.state.phase = if self.state.generation > 1 { Phase::Sweeping } else { Phase::Streaming };
+        self.is_dirty = true;
+    }
+
+    pub fn set_trouble(&mut self, trouble: Option<String>) {
+        self.is_dirty |= self.trouble != trouble;
+        self.trouble = trouble;
+    }
+
+    /// How its packets are addressed now.
+    pub fn envelope(&self) -> Envelope {
+        let is_marking = self.state.generation > 1 && matches!(self.state.phase, Phase::Copying(_) | Phase::Sweeping);
+        let generation = if is_marking || !self.has_key() { self.state.generation } else { 0 };
+        Envelope { table: self.relation.id, generation, is_copying: self.is_copying() }
+    }
+
+    /// What the catalog shows.
+    pub fn status(&self) -> TableStatus {
+        let definition = self.state.definition.as_ref();
+        let is_gone = |name: &&String| definition.is_some_and(|definition| source_column(definition, name).is_none());
+        let gone =
+            self.state.columns.iter().find(is_gone).map(|name| format!("column \"{name}\" no longer exists at the source, and is NULL"));
+        let (phase, reason) = match &self.state.phase {
+            Phase::Pending | Phase::Copying(_) | Phase::Sweeping => (TablePhase::Snapshot, None),
+            Phase::Streaming => (TablePhase::Streaming, None),
+            Phase::Stale(reason) => (TablePhase::Stale, Some(reason.clone())),
+        };
+        TableStatus {
+            phase,
+            source_table: self.name.to_string(),
+            request: self.state.request.clone(),
+            snapshot_rows: self.state.rows,
+            estimated_rows: definition.and_then(|definition| definition.estimated_rows),
+            message: reason.or_else(|| self.trouble.clone()).or(gone).or_else(|| self.state.note.clone()),
+        }
+    }
+
+    /// The ALTER TABLE that follows the next new or dropped column of the source, and that column.
+    pub fn schema_change(&mut self, is_wanted: bool) -> Option<(String, String)> {
+        let (definition, known) = (self.state.definition.as_ref()?, self.state.known.as_mut()?);
+        let ours = |name: &str| {
+            self.state
+                .columns
+                .iter()
+                .find(|ours| source_column(definition, ours).map_or(ours.as_str(), |at| &definition.columns[at].name) == name)
+        };
+        let quoted = eddyline_formats::quoted;
+        let alter = format!("ALTER TABLE {}.{}", quoted(&self.relation.schema_name), quoted(&self.relation.name));
+        for column in &definition.columns {
+            if is_wanted && !known.contains(&column.name) && ours(&column.name).is_none() {
+                return Some((
+                    format!("{alter} ADD COLUMN IF NOT EXISTS {} {}", quoted(&column.name), column.sql_type),
+                    column.name.clone(),
+                ));
+            }
+            self.is_dirty |= known.insert(column.name.clone());
+        }
+        for name in known.clone().into_iter().filter(|name| definition.columns.iter().all(|column| column.name != *name)) {
+            if let Some(ours) = ours(&name).filter(|_| is_wanted) {
+                return Some((format!("{alter} DROP COLUMN IF EXISTS {}", quoted(ours)), name));
+            }
+            self.is_dirty |= known.remove(&name);
+        }
+        None
+    }
+
+    /// That statement has failed for good.
+    pub fn give_up_schema_change(&mut self, column: String, error: &Error) {
+        self.state.note = Some(format!("the change of column \"{column}\" was not followed: {}", error.message()));
+        let known = self.state.known.get_or_insert_default();
+        if !known.remove(&column) {
+            known.insert(column);
+        }
+        self.is_dirty = true;
+    }
+}

@@ -1,0 +1,130 @@
+//! The address, credentials and TLS settings of a database server.
+
+use crate::options::{Options, invalid};
+use eddyline_types::{Error, ErrorKind, Result, SqlState};
+use std::fmt::Display;
+use std::time::Duration;
+
+/// For the connection, TLS and authentication together.
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Which server it is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Dialect {
+    Postgres,
+    MySql,
+}
+
+/// As libpq's `sslmode`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum TlsMode {
+    Disabled,
+    Preferred,
+    Required,
+    VerifyCa,
+    VerifyFull,
+}
+
+/// The spellings of RisingWave, libpq and MySQL.
+const TLS_MODES: [(&str, TlsMode); 10] = [
+    ("disabled", TlsMode::Disabled),
+    ("preferred", TlsMode::Preferred),
+    ("required", TlsMode::Required),
+    ("verify-ca", TlsMode::VerifyCa),
+    ("verify-full", TlsMode::VerifyFull),
+    ("disable", TlsMode::Disabled),
+    ("prefer", TlsMode::Preferred),
+    ("require", TlsMode::Required),
+    ("verify_ca", TlsMode::VerifyCa),
+    ("verify_identity", TlsMode::VerifyFull),
+];
+
+/// What is needed to connect.
+#[derive(Clone)]
+pub(crate) struct Login {
+    pub host: String,
+    pub port: u16,
+    pub user: String,
+    pub password: String,
+    pub database: String,
+    pub tls: TlsMode,
+    /// PEM text, or the path of a PEM file.
+    root_certificates: Option<String>,
+    /// How long the server may stay silent while an answer is due.
+    pub timeout: Duration,
+}
+
+impl Login {
+    /// Reads the options. `names`: those of host, user and database, which differ between sources and sinks.
+    pub fn parse(options: &mut Options<'_>, dialect: Dialect, [host, user, database]: [&str; 3]) -> Result<Self> {
+        let default_port = if dialect == Dialect::Postgres { 5432 } else { 3306 };
+        let login = Login {
+            host: options.required(host, "the server's name or address")?.to_owned(),
+            port: options.parse("port", "a port number")?.unwrap_or(default_port),
+            user: options.required(user, "the user to log in as")?.to_owned(),
+            password: options.text("password").unwrap_or_default().to_owned(),
+            database: options.required(database, "the name of the database")?.to_owned(),
+            tls: options.choice("ssl.mode", &TLS_MODES)?.or(options.choice("ssl_mode", &TLS_MODES)?).unwrap_or(TlsMode::Preferred),
+            root_certificates: options.text("ssl.root.cert").map(str::to_owned),
+            timeout: options.duration("timeout", Duration::from_secs(60))?,
+        };
+        if login.timeout < Duration::from_secs(1) {
+            return Err(invalid("timeout", options.text("timeout").unwrap_or_default(), "at least '1s'"));
+        }
+        if login.root_certificates.is_some() && login.tls < TlsMode::VerifyCa {
+            let error = Error::user(SqlState::INVALID_PARAMETER_VALUE, "option \"ssl.root.cert\" has no effect without verification");
+            return Err(error.with_hint("Set ssl.mode = 'verify-full' or 'verify-ca'."));
+        }
+        if login.tls == TlsMode::VerifyCa && dialect == Dialect::MySql {
+            // mysql_async 0.37 checks the name whenever it checks the chain.
+            return Err(
+                Error::unsupported("ssl.mode = 'verify-ca' is not supported for MySQL").with_hint("Use 'verify-full' or 'required'.")
+            );
+        }
+        Ok(login)
+    }
+
+    /// The authorities that the user trusts, as PEM; `None`: the public ones.
+    pub fn root_certificates(&self) -> Result<Option<Vec<u8>>> {
+        let read = |given: &String| match given.contains("-----BEGIN") {
+            true => Ok(given.clone().into_bytes()),
+            false => std::fs::read(given).map_err(|e| invalid("ssl.root.cert", given, &format!("PEM text or a readable PEM file ({e})"))),
+        };
+        self.root_certificates.as_ref().map(read).transpose()
+    }
+
+    /// The error for a connection that cannot be made or is lost.
+    pub fn unreachable(&self, reason: impl Display) -> Error {
+        connection_failed(format!("connection to {}:{} failed: {reason}", self.host, self.port))
+    }
+}
+
+/// The error for a lost connection.
+pub(super) fn connection_failed(message: String) -> Error {
+    Error::new(ErrorKind::Unavailable, SqlState("08006"), message)
+}
+
+impl Dialect {
+    /// A quoted identifier.
+    pub fn identifier(self, name: &str) -> String {
+        match self {
+            Dialect::Postgres => eddyline_formats::quoted(name),
+            Dialect::MySql => format!("`{}`", name.replace('`', "``")),
+        }
+    }
+
+    /// Quoted identifiers with commas between them.
+    pub fn identifiers<'a>(self, names: impl IntoIterator<Item = &'a String>) -> String {
+        names.into_iter().map(|name| self.identifier(name)).collect::<Vec<_>>().join(", ")
+    }
+
+    /// A quoted table name.
+    pub fn table(self, table: &super::TableName) -> String {
+        format!("{}.{}", self.identifier(&table.schema), self.identifier(&table.name))
+    }
+
+    /// A string constant. Our connections switch backslash escapes off, on both servers.
+    pub fn literal(self, text: &str) -> String {
+        format!("'{}'", text.replace('\'', "''"))
+    }
+}

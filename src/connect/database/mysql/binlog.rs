@@ -1,0 +1,215 @@
+//! The binary log: from its events to whole transactions.
+//!
+//! Row events carry no column names by default, so they are read by the definition that a table had when its snapshot began. Any statement on the
+//! table ends that: its changes are left out until a new snapshot has a new definition. No event is skipped unless it is known to change nothing.
+
+use super::client::{Client, convert, within};
+use super::position::{Commit, FILE_BITS, GtidPosition, offset};
+use super::statements::{Effect, Statement};
+use super::values::{Kind, hex, kinds, undecodable};
+use crate::database::TableName;
+use crate::database::capture::contract::{Definition, Disturbance, LogSender, gap, not_ready};
+use crate::database::capture::spool::{Layout, Spool};
+use crate::database::login::connection_failed;
+use eddyline_formats::changes::{header, push_value, record};
+use eddyline_types::{Error, Result};
+use futures::StreamExt;
+use mysql_async::binlog::events::{Event, EventData, QueryEvent, RowsEventData, TableMapEvent};
+use mysql_async::binlog::{EventFlags, EventType};
+use mysql_async::{BinlogStream, BinlogStreamRequest, Sid};
+use mysql_common::io::ParseBuf;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Half a second, in nanoseconds, under the names of old and new servers.
+const SESSION: &str = "SET @master_heartbeat_period = 500000000, @source_heartbeat_period = 500000000, @source_binlog_checksum = 'ALL'";
+
+/// Asks for all transactions that are not in a set.
+pub(super) async fn request(mut client: Client, server_id: u32, position: &GtidPosition) -> Result<BinlogStream> {
+    client.query(SESSION).await?;
+    let known = position.parts().map(|part| part.parse::<Sid<'_>>().map_err(undecodable)).collect::<Result<Vec<_>>>()?;
+    within(client.timeout, client.connection.get_binlog_stream(BinlogStreamRequest::new(server_id).with_gtid().with_gtid_set(known))).await
+}
+
+/// A table whose changes are wanted.
+struct Followed {
+    layout: Arc<Layout>,
+    kinds: Vec<Kind>,
+}
+
+/// Reads one connection's events.
+pub(super) struct Decoder {
+    tables: Vec<Followed>,
+    sender: LogSender<Commit>,
+    offset: u64,
+    /// Of the transaction that is being sent.
+    gtid: Option<(Arc<str>, u64)>,
+    /// It ends with a commit, not with its first statement.
+    has_begun: bool,
+    /// Its events come out of a compressed one, and have no places of their own.
+    is_compressed: bool,
+    rows: Spool,
+    disturbed: Vec<(TableName, Disturbance)>,
+}
+
+impl Decoder {
+    pub fn new(definitions: &[Definition], sender: LogSender<Commit>) -> Self {
+        let followed = |table: &Definition| Followed {
+            layout: Arc::new(Layout { table: table.name.clone(), header: header(table.columns.iter().map(|column| &column.name)) }),
+            kinds: kinds(&table.columns),
+        };
+        let tables = definitions.iter().map(followed).collect();
+        Decoder {
+            tables,
+            rows: sender.spool(),
+            sender,
+            offset: 0,
+            gtid: None,
+            has_begun: false,
+            is_compressed: false,
+            disturbed: Vec::new(),
+        }
+    }
+
+    pub async fn run(mut self, mut events: BinlogStream, timeout: Duration) -> Result<Infallible> {
+        loop {
+            let event = within(timeout, async { Ok(events.next().await) }).await?;
+            let event =
+                event.ok_or_else(|| connection_failed("MySQL has ended the binary log; it is shutting down".into()))?.map_err(convert)?;
+            if self.decode(&event, &events)? {
+                (self.has_begun, self.is_compressed) = (false, false);
+                let (commit, rows) =
+                    (Commit { gtid: self.gtid.take(), offset: self.offset }, std::mem::replace(&mut self.rows, self.sender.spool()));
+                self.sender.send(commit, rows, std::mem::take(&mut self.disturbed)).await?;
+            }
+        }
+    }
+
+    /// Events have only the low 32 bits of their place.
+    fn move_to(&mut self, place: u32) {
+        if place != 0 && !self.is_compressed {
+            self.offset += u64::from(place.wrapping_sub(self.offset as u32));
+        }
+    }
+
+    /// Returns whether the event ends a transaction, or stands between two.
+    fn decode(&mut self, event: &Event, events: &BinlogStream) -> Result<bool> {
+        let header = event.header();
+        let kind = match header.event_type() {
+            Ok(kind) => kind,
+            Err(_) if header.flags().contains(EventFlags::LOG_EVENT_IGNORABLE_F) => return Ok(false),
+            Err(_) => return Err(undecodable(format_args!("its type {} is not known", header.event_type_raw()))),
+        };
+        self.move_to(header.log_pos());
+        match kind {
+            EventType::HEARTBEAT_EVENT | EventType::FORMAT_DESCRIPTION_EVENT | EventType::PREVIOUS_GTIDS_EVENT | EventType::STOP_EVENT => {
+                return Ok(self.gtid.is_none());
+            }
+            EventType::XID_EVENT => return Ok(true),
+            EventType::TRANSACTION_PAYLOAD_EVENT => self.is_compressed = true,
+            EventType::XA_PREPARE_LOG_EVENT if event.data().first() == Some(&1) => return Ok(true),
+            EventType::XA_PREPARE_LOG_EVENT => {
+                let reason = Error::unsupported("a two-phase XA transaction has changed the table, and these are not supported");
+                self.disturb_written(&Disturbance::Unsupported(reason));
+                return Ok(true);
+            }
+            EventType::ANONYMOUS_GTID_EVENT => return Err(gap("the binary log has a transaction without a GTID (gtid_mode)")),
+            EventType::INCIDENT_EVENT => return Err(gap("the binary log reports an incident")),
+            // The library keeps table maps. The others only belong to a statement that follows, or to group replication.
+            EventType::TABLE_MAP_EVENT | EventType::ROWS_QUERY_EVENT | EventType::IGNORABLE_EVENT | EventType::VIEW_CHANGE_EVENT => {}
+            EventType::INTVAR_EVENT | EventType::RAND_EVENT | EventType::USER_VAR_EVENT | EventType::TRANSACTION_CONTEXT_EVENT => {}
+            _ => match event.read_data().map_err(undecodable)? {
+                Some(EventData::RotateEvent(rotate)) => {
+                    self.offset = offset(&rotate.name(), rotate.position() & ((1 << FILE_BITS) - 1));
+                    return Ok(self.gtid.is_none());
+                }
+                Some(EventData::GtidEvent(_)) if self.gtid.is_some() => return Err(undecodable("a transaction has no end")),
+                Some(EventData::GtidEvent(gtid)) => {
+                    let (id, tag) = (hex(&gtid.sid()), gtid.tag().map(|tag| format!(":{}", tag.as_str())).unwrap_or_default());
+                    let origin = format!("{}-{}-{}-{}-{}{tag}", &id[..8], &id[8..12], &id[12..16], &id[16..20], &id[20..]);
+                    self.gtid = Some((origin.into(), gtid.gno()));
+                }
+                Some(EventData::QueryEvent(query)) => return self.statement(&query),
+                Some(EventData::RowsEvent(rows)) => {
+                    self.change(&rows, events.get_tme(rows.table_id()).ok_or_else(|| undecodable("rows come without their table"))?)?;
+                }
+                _ => {
+                    return Err(not_ready(
+                        format!("the binary log has an event of type {kind:?}"),
+                        "Set binlog_format = ROW in all sessions.",
+                    ));
+                }
+            },
+        }
+        Ok(false)
+    }
+
+    fn disturb_written(&mut self, disturbance: &Disturbance) {
+        let written = self.tables.iter().map(|table| &table.layout.table).filter(|table| self.rows.bytes(|name| name == *table) > 0);
+        self.disturbed.extend(written.map(|table| (table.clone(), disturbance.clone())));
+    }
+
+    fn statement(&mut self, query: &QueryEvent<'_>) -> Result<bool> {
+        let database = query.schema();
+        let statement = Statement::new(&query.query(), &database);
+        self.has_begun |= statement.opens();
+        match statement.effect() {
+            Effect::Begin | Effect::Nothing => {}
+            Effect::Commit => return Ok(true),
+            Effect::Rollback => self.disturb_written(&Disturbance::Changed("a rollback to a savepoint")),
+            Effect::Truncate(name) if self.tables.iter().any(|table| table.layout.table == name) => {
+                self.tables.iter().filter(|table| table.layout.table == name).try_for_each(|table| self.rows.truncate(&table.layout))?;
+            }
+            Effect::Truncate(_) | Effect::Unknown => {
+                let reason = if self.has_begun { "a change that was logged as a statement (binlog_format)" } else { "a schema change" };
+                let named = self.tables.iter().map(|table| &table.layout.table).filter(|table| statement.names(table));
+                self.disturbed.extend(named.map(|table| (table.clone(), Disturbance::Changed(reason))));
+            }
+        }
+        Ok(!self.has_begun)
+    }
+
+    fn change(&mut self, event: &RowsEventData<'_>, map: &TableMapEvent<'_>) -> Result<()> {
+        let is_it = |table: &&Followed| {
+            (map.table_name_raw(), map.database_name_raw()) == (table.layout.table.name.as_bytes(), table.layout.table.schema.as_bytes())
+        };
+        let Some(table) = self.tables.iter().find(is_it) else { return Ok(()) };
+        let (before, after) = (event.columns_before_image(), event.columns_after_image());
+        let count = table.kinds.len();
+        let reason = match event {
+            RowsEventData::PartialUpdateRowsEvent(_) => Some("a partial update of JSON (binlog_row_value_options)"),
+            _ if map.columns_count() != count as u64 => Some("a schema change"),
+            _ if before.iter().chain(&after).any(|image| image.count_ones() < count) => {
+                Some("a change without all columns (binlog_row_image)")
+            }
+            _ => None,
+        };
+        if let Some(reason) = reason {
+            if self.disturbed.iter().all(|(name, _)| *name != table.layout.table) {
+                self.disturbed.push((table.layout.table.clone(), Disturbance::Changed(reason)));
+            }
+            return Ok(());
+        }
+        let stored = |at: usize| Some((map.get_column_type(at).ok()??, map.get_column_metadata(at).unwrap_or_default()));
+        let stored: Vec<_> = (0..count).map(stored).collect::<Option<_>>().ok_or_else(|| undecodable("a column has an unknown type"))?;
+        let first = if after.is_some() { record::BEFORE } else { record::DELETE };
+        let mut rest = ParseBuf(event.rows_data());
+        while !rest.is_empty() {
+            self.rows.push(&table.layout, |out| {
+                for kind in [before.map(|_| first), after.map(|_| record::PUT)].into_iter().flatten() {
+                    out.push(kind);
+                    let nulls = rest.checked_eat(count.div_ceil(8)).ok_or_else(|| undecodable("a row ends too early"))?;
+                    for (at, (column, stored)) in table.kinds.iter().zip(&stored).enumerate() {
+                        match nulls[at / 8] >> (at % 8) & 1 {
+                            1 => push_value(out, None),
+                            _ => column.push_logged(out, *stored, &mut rest)?,
+                        }
+                    }
+                }
+                Ok(())
+            })?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,97 @@
+//! A connection to MySQL, with timeouts and our errors.
+
+use crate::database::TextRows;
+use crate::database::login::{CONNECT_TIMEOUT, Login, TlsMode, connection_failed};
+use eddyline_env::clock;
+use eddyline_types::{Error, Result, SqlState};
+use mysql_async::prelude::Queryable;
+use mysql_async::{Conn, DriverError, OptsBuilder, Row, SslOpts, Value};
+use std::time::Duration;
+
+/// ER_SOURCE_FATAL_ERROR_READING_BINLOG.
+const BINLOG_UNREADABLE: u16 = 1236;
+/// Strict, so that a target refuses a value instead of cutting it. A long `net_write_timeout` lets us be slow.
+const SESSION: &str = "SET NAMES utf8mb4, time_zone = '+00:00', autocommit = 1, net_write_timeout = 86400, \
+                       sql_mode = 'STRICT_ALL_TABLES,NO_BACKSLASH_ESCAPES,NO_AUTO_VALUE_ON_ZERO,NO_ENGINE_SUBSTITUTION'";
+
+/// See the module's documentation.
+pub(crate) struct Client {
+    pub(super) connection: Conn,
+    pub(super) timeout: Duration,
+}
+
+/// Our error for the library's. Those of the server keep their SQLSTATE.
+pub(super) fn convert(error: mysql_async::Error) -> Error {
+    match error {
+        mysql_async::Error::Server(error) => {
+            let state = match error.code {
+                // Access denied, to a database, table, column or command.
+                1044 | 1142 | 1143 | 1227 => SqlState::INSUFFICIENT_PRIVILEGE,
+                // Errors of a row's values that have no class of their own: cut, no default, wrong text, CHECK.
+                1265 | 1364 | 1366 | 3819 => SqlState::DATA_EXCEPTION,
+                // The same code says that another replica has our server ID, or that the server is stopping.
+                BINLOG_UNREADABLE if error.message.contains("purged") => return crate::database::capture::contract::gap(error.message),
+                _ => SqlState::of_code(&error.state),
+            };
+            Error::user(state, format!("MySQL: {}", error.message))
+        }
+        other => connection_failed(format!("the connection to MySQL was lost: {other}")),
+    }
+}
+
+/// Waits for the server.
+pub(super) async fn within<T>(timeout: Duration, answer: impl Future<Output = mysql_async::Result<T>>) -> Result<T> {
+    let late = || connection_failed(format!("the connection to MySQL was lost: no answer for {} s", timeout.as_secs()));
+    clock::timeout(timeout, answer).await.ok_or_else(late)?.map_err(convert)
+}
+
+/// A value of the text protocol.
+pub(super) fn bytes(row: &Row, at: usize) -> Option<&[u8]> {
+    match row.as_ref(at) {
+        Some(Value::Bytes(bytes)) => Some(bytes),
+        _ => None,
+    }
+}
+
+impl Client {
+    pub async fn connect(login: &Login) -> Result<Self> {
+        // The library builds its TLS configuration from the default of the process, which may be there already.
+        let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
+        let roots = login.root_certificates()?;
+        let tls = SslOpts::default()
+            .with_disable_built_in_roots(roots.is_some())
+            .with_root_certs(roots.into_iter().map(Into::into).collect())
+            .with_danger_accept_invalid_certs(login.tls < TlsMode::VerifyFull);
+        let options = OptsBuilder::default()
+            .ip_or_hostname(&login.host)
+            .tcp_port(login.port)
+            .user(Some(&login.user))
+            .pass(Some(&login.password))
+            .db_name(Some(&login.database))
+            .prefer_socket(false)
+            .max_allowed_packet(Some(1 << 30))
+            .tcp_keepalive(Some(Duration::from_secs(30)))
+            .setup(vec![SESSION]);
+        let connecting = async {
+            match Conn::new(options.clone().ssl_opts((login.tls != TlsMode::Disabled).then_some(tls))).await {
+                Err(mysql_async::Error::Driver(DriverError::NoClientSslFlagFromServer)) if login.tls == TlsMode::Preferred => {
+                    Conn::new(options).await
+                }
+                other => other,
+            }
+        };
+        match clock::timeout(CONNECT_TIMEOUT, connecting).await {
+            Some(Ok(connection)) => Ok(Client { connection, timeout: login.timeout }),
+            Some(Err(error @ mysql_async::Error::Server(_))) => Err(convert(error)),
+            Some(Err(error)) => Err(login.unreachable(error)),
+            None => Err(login.unreachable("timeout")),
+        }
+    }
+
+    /// Runs one statement.
+    pub async fn query(&mut self, sql: &str) -> Result<TextRows> {
+        let rows: Vec<Row> = within(self.timeout, self.connection.query(sql)).await?;
+        let texts = |row: &Row| (0..row.len()).map(|at| bytes(row, at).map(|text| String::from_utf8_lossy(text).into_owned())).collect();
+        Ok(rows.iter().map(texts).collect())
+    }
+}

@@ -1,0 +1,190 @@
+//! MySQL as a source of changes.
+//!
+//! Reading order: `client`, `position`, `binlog` with `statements` and `values` (the log), this file (snapshots), `catalog`.
+
+mod binlog;
+mod catalog;
+mod client;
+mod position;
+mod statements;
+mod values;
+
+pub(super) use client::Client;
+
+use super::capture::contract::{Backlog, Database, Definition, Log, LogPosition, LogStart, OpenLog, Packet, Rows, gap};
+use super::capture::options::SourceOptions;
+use super::capture::spool::PACKET_BYTES;
+use super::login::Dialect::MySql;
+use super::{TextRows, field, first};
+use async_trait::async_trait;
+use client::{bytes, within};
+use eddyline_formats::changes::{header, record};
+use eddyline_types::{Error, Result};
+use futures::FutureExt;
+use mysql_async::prelude::Queryable;
+use position::{GtidBounds, GtidPosition, offset};
+use std::path::PathBuf;
+use std::sync::Arc;
+use tokio::sync::mpsc;
+use values::Kind;
+
+/// Nothing waits long for a lock: the log stands still meanwhile.
+const SESSION: &str = "SET lock_wait_timeout = 2, transaction_isolation = 'REPEATABLE-READ'";
+
+/// A connection to the server that is captured.
+pub(crate) struct Source {
+    options: Arc<SourceOptions>,
+    client: Client,
+}
+
+impl Source {
+    /// One row of file, position, included and ignored databases.
+    async fn log_status(&mut self) -> Result<TextRows> {
+        let is_new = self.client.connection.server_version() >= (8, 2, 0);
+        self.client.query(if is_new { "SHOW BINARY LOG STATUS" } else { "SHOW MASTER STATUS" }).await
+    }
+
+    async fn executed(&mut self) -> Result<GtidPosition> {
+        first(&self.client.query("SELECT @@GLOBAL.gtid_executed").await?, 0).parse()
+    }
+
+    /// Fails unless the server has all changes behind a position, and has had all before it.
+    async fn check_continues(&mut self, ours: &GtidPosition) -> Result<()> {
+        if !ours.includes(&first(&self.client.query("SELECT @@GLOBAL.gtid_purged").await?, 0).parse()?) {
+            return Err(gap("the server has purged binary logs that were not read (binlog_expire_logs_seconds)"));
+        }
+        // A transaction is in the log a moment before it counts as executed.
+        for _ in 0..10 {
+            if self.executed().await?.includes(ours) {
+                return Ok(());
+            }
+            eddyline_env::clock::sleep(std::time::Duration::from_millis(100)).await;
+        }
+        Err(gap("the server lacks transactions that were read; it was restored, or has failed over to a replica that was behind"))
+    }
+}
+
+/// The query for some rows. Behind the columns come the key's values in the form that compares as the index is ordered.
+fn select(table: &Definition, kinds: &[Kind], key: &[usize], rows: &Rows<'_>) -> Result<String> {
+    let name = |at: usize| MySql.identifier(&table.columns[at].name);
+    let mut selected: Vec<String> = kinds.iter().enumerate().map(|(at, kind)| kind.selected(&name(at))).collect();
+    let condition = match rows {
+        Rows::All => String::new(),
+        Rows::After(after, limit) => {
+            let constant = |at: &usize| match &kinds[*at] {
+                Kind::Enum(_) | Kind::Set(_) => format!("{} + 0", name(*at)),
+                kind => kind.selected(&name(*at)),
+            };
+            selected.extend(key.iter().map(constant));
+            // A row comparison would not use the index for its range.
+            let greater = |rest: String, (at, value): (&usize, &String)| format!("{0} > {value} OR {0} = {value} AND ({rest})", name(*at));
+            let condition = if after.is_empty() { "true".into() } else { key.iter().zip(*after).rev().fold("false".into(), greater) };
+            format!(
+                "WHERE {condition} ORDER BY {} LIMIT {limit}",
+                key.iter().map(|at| format!("t.{}", name(*at))).collect::<Vec<_>>().join(", ")
+            )
+        }
+        Rows::Keys(_) => return Err(Error::internal("MySQL logs whole rows, so none is read again")),
+    };
+    Ok(format!("SELECT {} FROM {} t {condition}", selected.join(", "), MySql.table(&table.name)))
+}
+
+/// A key's value as a SQL constant.
+fn constant(kind: &Kind, value: &[u8]) -> String {
+    match kind {
+        Kind::Bytes { .. } => format!("X'{}'", values::hex(value)),
+        Kind::Text(_) | Kind::Date | Kind::Timestamp | Kind::Time | Kind::Json => MySql.literal(&String::from_utf8_lossy(value)),
+        Kind::Number { .. } | Kind::Float | Kind::Bits | Kind::Year | Kind::Enum(_) | Kind::Set(_) => {
+            String::from_utf8_lossy(value).into_owned()
+        }
+    }
+}
+
+#[async_trait]
+impl Database for Source {
+    type Position = GtidPosition;
+    type Cut = GtidBounds;
+
+    const NEEDS_DEFINITIONS: bool = true;
+
+    async fn connect(options: &Arc<SourceOptions>) -> Result<Self> {
+        let mut client = Client::connect(&options.login).await?;
+        if first(&client.query("SELECT version()").await?, 0).contains("MariaDB") {
+            return Err(Error::unsupported("change data capture from MariaDB is not supported: its GTIDs are not MySQL's"));
+        }
+        client.query(SESSION).await?;
+        Ok(Source { options: options.clone(), client })
+    }
+
+    async fn open_log(
+        &mut self,
+        start: LogStart<GtidPosition>,
+        tables: Vec<Definition>,
+        spool_dir: PathBuf,
+    ) -> Result<OpenLog<GtidPosition>> {
+        let (position, uncertain_until, server_id) = match start {
+            // Its offset is that of another connection, perhaps to another server.
+            LogStart::At(ours) => (self.check_continues(&ours).await.and_then(|()| ours.to_string().parse())?, 0, self.options.server_id),
+            LogStart::Anywhere | LogStart::Anew => (self.executed().await?, 0, self.options.server_id),
+            LogStart::WithSnapshot => {
+                let GtidBounds { before, end } = self.begin().await?;
+                (before, end, eddyline_env::random::next_u64() as u32 | 1 << 31)
+            }
+        };
+        let events = binlog::request(Client::connect(&self.options.login).await?, server_id, &position).await?;
+        let timeout = self.options.login.timeout;
+        let log = Log::start(spool_dir, |sender, _| binlog::Decoder::new(&tables, sender).run(events, timeout));
+        Ok(OpenLog { log, position, uncertain_until })
+    }
+
+    async fn begin(&mut self) -> Result<GtidBounds> {
+        let before = self.executed().await?;
+        self.client.query("START TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY").await?;
+        let status = self.log_status().await?;
+        Ok(GtidBounds { before, end: offset(first(&status, 0), first(&status, 1).parse().unwrap_or(0)) })
+    }
+
+    async fn read(&mut self, table: &Definition, rows: Rows<'_>, out: mpsc::Sender<Packet>) -> Result<Vec<String>> {
+        let (kinds, timeout) = (values::kinds(&table.columns), self.client.timeout);
+        let key: Vec<usize> = table.key.iter().filter_map(|name| table.columns.iter().position(|column| column.name == *name)).collect();
+        let header = header(table.columns.iter().map(|column| &column.name));
+        let (mut packet, mut last_row) = (Packet { bytes: header.clone(), rows: 0 }, None);
+        let mut result = within(timeout, self.client.connection.query_iter(select(table, &kinds, &key, &rows)?)).await?;
+        loop {
+            let mut next = std::pin::pin!(result.next());
+            // Most rows are in the buffer already, and need no timer.
+            let row = match next.as_mut().now_or_never() {
+                Some(row) => row.map_err(client::convert)?,
+                None => within(timeout, next).await?,
+            };
+            if let Some(row) = &row {
+                packet.bytes.push(record::PUT);
+                kinds.iter().enumerate().for_each(|(at, kind)| kind.push_selected(&mut packet.bytes, bytes(row, at)));
+                packet.rows += 1;
+            }
+            if packet.bytes.len() >= PACKET_BYTES || row.is_none() && packet.rows > 0 {
+                let full = std::mem::replace(&mut packet, Packet { bytes: header.clone(), rows: 0 });
+                out.send(full).await.map_err(|_| Error::cancelled("the snapshot is not wanted any more"))?;
+            }
+            match row {
+                Some(row) => last_row = Some(row),
+                None => break,
+            }
+        }
+        let value = |(place, at): (usize, &usize)| Some(constant(&kinds[*at], bytes(last_row.as_ref()?, kinds.len() + place)?));
+        Ok(key.iter().enumerate().filter_map(value).collect())
+    }
+
+    async fn end(&mut self) -> Result<()> {
+        self.client.query("ROLLBACK").await.map(drop)
+    }
+
+    async fn backlog(&mut self, position: Option<&GtidPosition>) -> Result<Backlog> {
+        let files = self.client.query("SHOW BINARY LOGS").await?;
+        let spans = files.iter().map(|file| (offset(field(file, 0), 0), offset(field(file, 0), field(file, 1).parse().unwrap_or(0))));
+        let after = |from: u64| spans.clone().map(|(start, end)| end.saturating_sub(start.max(from))).sum();
+        let end = spans.clone().map(|(_, end)| end).max().unwrap_or(0);
+        // MySQL keeps nothing for a replica.
+        Ok(Backlog { end, bytes: position.map(GtidPosition::offset).filter(|offset| *offset > 0).map(after), retained_bytes: None })
+    }
+}

@@ -1,0 +1,181 @@
+//! PostgreSQL as a source of changes.
+//!
+//! Reading order: `client` and `tls`, `position`, `replication` and `pgoutput` (the log), this file (snapshots), `catalog`, `publication`.
+
+mod catalog;
+mod client;
+mod pgoutput;
+mod position;
+mod publication;
+mod replication;
+mod tls;
+
+pub(super) use client::Client;
+
+use super::capture::contract::{Backlog, Database, Definition, LogStart, OpenLog, Packet, Rows};
+use super::capture::options::SourceOptions;
+use super::capture::spool::PACKET_BYTES;
+use super::first;
+use super::login::Dialect::Postgres;
+use async_trait::async_trait;
+use eddyline_formats::changes::{header, record};
+use eddyline_types::{Error, Result};
+use position::{Lsn, WalPosition, XidSnapshot};
+use std::path::PathBuf;
+use std::sync::Arc;
+use tokio::sync::mpsc;
+
+const BEGIN: &str = "ROLLBACK; BEGIN ISOLATION LEVEL REPEATABLE READ, READ ONLY";
+/// Row security must fail a snapshot, not filter it. Nothing waits long for a lock: the log stands still meanwhile.
+const SESSION: &str = "SET row_security = off; SET lock_timeout = '2s'; SET idle_in_transaction_session_timeout = 0; \
+                       SET synchronous_commit = local; SET jit = off; SELECT pg_is_in_recovery()";
+
+fn identifier(name: &str) -> String {
+    Postgres.identifier(name)
+}
+
+fn literal(text: &str) -> String {
+    Postgres.literal(text)
+}
+
+/// A table in SQL, without the tables that inherit from it.
+fn only(table: &Definition) -> String {
+    format!("{}{}", if table.is_partitioned { "" } else { "ONLY " }, Postgres.table(&table.name))
+}
+
+/// A connection to the database that is captured.
+pub(crate) struct Source {
+    options: Arc<SourceOptions>,
+    client: Client,
+    is_standby: bool,
+    is_in_snapshot: bool,
+    /// Flushes the WAL while `client` is in a snapshot.
+    second: Option<Client>,
+}
+
+impl Source {
+    async fn session(options: &SourceOptions) -> Result<(Client, bool)> {
+        let mut client = Client::connect(&options.login, false).await?;
+        let is_standby = first(&client.query(SESSION).await?, 0) == "t";
+        Ok((client, is_standby))
+    }
+
+    /// The statement that starts a snapshot. ROLLBACK outside a transaction would write a warning into the server's log.
+    fn begin_statement(&mut self) -> &'static str {
+        if std::mem::replace(&mut self.is_in_snapshot, true) { BEGIN } else { BEGIN.trim_start_matches("ROLLBACK;") }
+    }
+
+    /// The end of the WAL, and how far it can be sent.
+    fn wal_functions(&self) -> [&'static str; 2] {
+        if self.is_standby { ["pg_last_wal_replay_lsn()"; 2] } else { ["pg_current_wal_insert_lsn()", "pg_current_wal_flush_lsn()"] }
+    }
+}
+
+/// The query for some rows of a table.
+fn select(table: &Definition, rows: &Rows<'_>) -> String {
+    let key = Postgres.identifiers(&table.key);
+    let condition = match rows {
+        Rows::All => String::new(),
+        Rows::After([], limit) => format!("ORDER BY {key} LIMIT {limit}"),
+        Rows::After(after, limit) => format!("WHERE ({key}) > ({}) ORDER BY {key} LIMIT {limit}", after.join(", ")),
+        Rows::Keys(keys) => {
+            let values = |values: &super::capture::contract::KeyValues| {
+                let values: Vec<String> =
+                    table.key.iter().map(|name| values.get(name).map_or("NULL".into(), |value| literal(value))).collect();
+                format!("({})", values.join(", "))
+            };
+            format!("WHERE ({key}) IN ({})", keys.iter().map(values).collect::<Vec<_>>().join(", "))
+        }
+    };
+    format!("SELECT {} FROM {} {condition}", Postgres.identifiers(table.columns.iter().map(|column| &column.name)), only(table))
+}
+
+#[async_trait]
+impl Database for Source {
+    type Position = WalPosition;
+    type Cut = XidSnapshot;
+
+    const NEEDS_DEFINITIONS: bool = false;
+
+    async fn connect(options: &Arc<SourceOptions>) -> Result<Self> {
+        let (client, is_standby) = Self::session(options).await?;
+        Ok(Source { options: options.clone(), client, is_standby, is_in_snapshot: false, second: None })
+    }
+
+    async fn open_log(
+        &mut self,
+        start: LogStart<WalPosition>,
+        _tables: Vec<Definition>,
+        spool_dir: PathBuf,
+    ) -> Result<OpenLog<WalPosition>> {
+        self.start_replication(start, spool_dir).await
+    }
+
+    async fn begin(&mut self) -> Result<XidSnapshot> {
+        let [end, flushed] = self.wal_functions();
+        let sql = format!("{}; SELECT pg_current_snapshot(), {end}, {flushed}", self.begin_statement());
+        let rows = self.client.query(&sql).await?;
+        let end: Lsn = first(&rows, 1).parse()?;
+        if first(&rows, 2).parse::<Lsn>()? < end {
+            // Only flushed WAL is sent, and on a quiet server nothing else may flush it for a long time.
+            let second = match &mut self.second {
+                Some(connected) => connected,
+                none => none.insert(Self::session(&self.options).await?.0),
+            };
+            second.query("SELECT pg_logical_emit_message(true, 'eddyline', '')").await?;
+        }
+        XidSnapshot::new(first(&rows, 0), end)
+    }
+
+    async fn read(&mut self, table: &Definition, rows: Rows<'_>, out: mpsc::Sender<Packet>) -> Result<Vec<String>> {
+        let header = header(table.columns.iter().map(|column| &column.name));
+        let empty = || {
+            let mut bytes = Vec::with_capacity(PACKET_BYTES + (4 << 10));
+            bytes.extend_from_slice(&header);
+            Packet { bytes, rows: 0 }
+        };
+        let (mut packet, mut last_row) = (empty(), Vec::new());
+        self.client.start(&select(table, &rows)).await?;
+        loop {
+            let has_row = self.client.next_row(|values| {
+                packet.bytes.push(record::PUT);
+                packet.bytes.extend_from_slice(values);
+                packet.rows += 1;
+                last_row.clear();
+                last_row.extend_from_slice(values);
+            });
+            let has_row = has_row.await?;
+            if packet.bytes.len() >= PACKET_BYTES || !has_row && packet.rows > 0 {
+                out.send(std::mem::replace(&mut packet, empty()))
+                    .await
+                    .map_err(|_| Error::cancelled("the snapshot is not wanted any more"))?;
+            }
+            if !has_row {
+                let last_row = client::texts(&last_row)?;
+                let value =
+                    |name: &String| last_row.get(table.columns.iter().position(|column| column.name == *name)?)?.as_deref().map(literal);
+                return Ok(table.key.iter().filter_map(value).collect());
+            }
+        }
+    }
+
+    async fn end(&mut self) -> Result<()> {
+        self.is_in_snapshot = false;
+        self.client.query("ROLLBACK").await.map(drop)
+    }
+
+    async fn backlog(&mut self, position: Option<&WalPosition>) -> Result<Backlog> {
+        let ([_, flushed], slot) = (self.wal_functions(), literal(&self.options.slot));
+        let rows = self
+            .client
+            .query(&format!("SELECT {flushed}, (SELECT restart_lsn FROM pg_replication_slots WHERE slot_name = {slot})"))
+            .await?;
+        let end: Lsn = first(&rows, 0).parse()?;
+        let behind = |lsn: Lsn| end.0.saturating_sub(lsn.0);
+        Ok(Backlog {
+            end: end.0,
+            bytes: position.map(|position| behind(position.lsn)),
+            retained_bytes: first(&rows, 1).parse().ok().map(behind),
+        })
+    }
+}

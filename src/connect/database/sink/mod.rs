@@ -1,0 +1,175 @@
+//! Sinks into PostgreSQL and MySQL.
+//!
+//! The changes of whole checkpoints go into one transaction, together with the sink's position in a progress table. The position's row is locked
+//! first, so a writer that was replaced cannot commit beside its successor, and the outcome of a lost commit is read back before anything is sent.
+
+mod options;
+mod statements;
+
+use super::login::Dialect;
+use super::{TextRows, field, first, mysql, postgres};
+use crate::{Batching, Changes, SinkOpening, SinkWriter, Written};
+use async_trait::async_trait;
+use eddyline_protocol::ConnectorSpec;
+use eddyline_types::{Error, Result, SqlState};
+use options::TargetOptions;
+use statements::Statements;
+
+/// Changes under one savepoint. A rejected row is searched among them.
+const BATCH_ROWS: usize = 1 << 15;
+
+enum Connection {
+    Postgres(postgres::Client),
+    MySql(mysql::Client),
+}
+
+/// A connection to a sink's target.
+pub(crate) struct DatabaseWriter {
+    connection: Connection,
+    statements: Statements,
+    /// Names the sink in the progress table.
+    name: String,
+    /// What the progress table says.
+    position: i64,
+    is_in_transaction: bool,
+}
+
+pub(crate) fn validate(spec: &ConnectorSpec) -> Result<()> {
+    TargetOptions::parse(spec).map(drop)
+}
+
+/// Checks that the target can take the sink's rows, and creates its tables.
+pub(crate) async fn reach(spec: ConnectorSpec) -> Result<()> {
+    DatabaseWriter::connect(&spec, String::new()).await.map(drop)
+}
+
+/// Whether an error is the fault of a row, so that sending it again cannot help.
+fn rejects_row(error: &Error) -> bool {
+    // Data exceptions, constraints, WITH CHECK OPTION, exceptions of triggers, and an index entry that is too large.
+    ["22", "23", "44", "45", "P0", "54000"].iter().any(|class| error.sqlstate().0.starts_with(class))
+}
+
+impl DatabaseWriter {
+    pub async fn open(opening: SinkOpening) -> Result<Self> {
+        Self::connect(&opening.spec, opening.name).await
+    }
+
+    async fn connect(spec: &ConnectorSpec, name: String) -> Result<Self> {
+        let options = TargetOptions::parse(spec)?;
+        let connection = match options.dialect {
+            Dialect::Postgres => Connection::Postgres(postgres::Client::connect(&options.login, false).await?),
+            Dialect::MySql => Connection::MySql(mysql::Client::connect(&options.login).await?),
+        };
+        let statements = Statements::new(options, spec.columns.clone());
+        let mut writer = DatabaseWriter { connection, statements, name, position: 0, is_in_transaction: false };
+        writer.query(&writer.statements.session()).await?;
+        writer.prepare_target().await?;
+        writer.prepare_progress().await?;
+        Ok(writer)
+    }
+
+    async fn query(&mut self, sql: &str) -> Result<TextRows> {
+        match &mut self.connection {
+            Connection::Postgres(client) => client.query(sql).await,
+            Connection::MySql(client) => client.query(sql).await,
+        }
+    }
+
+    async fn prepare_target(&mut self) -> Result<()> {
+        let table = self.statements.options.table.clone();
+        let mut kind = self.query(&self.statements.kind_of(&table)).await?;
+        if kind.is_empty() && !self.statements.options.creates_table {
+            return Err(Error::user(SqlState::UNDEFINED_TABLE, format!("table {table} does not exist at the target"))
+                .with_hint("Create it, or add create_table_if_not_exists = 'true'."));
+        }
+        if kind.is_empty() {
+            self.query(&self.statements.create_target()).await?;
+            kind = self.query(&self.statements.kind_of(&table)).await?;
+        }
+        let remedy = "The target needs the sink's columns, and for upserts a primary key or unique constraint on exactly primary_key.";
+        for probe in self.statements.probes() {
+            self.query(&probe).await.map_err(|error| if error.sqlstate().0.starts_with("42") { error.with_hint(remedy) } else { error })?;
+        }
+        if self.statements.options.dialect == Dialect::MySql {
+            let indexes = self.query(&self.statements.unique_keys()).await?;
+            self.statements
+                .check_mysql_table(first(&kind, 0), &indexes.iter().map(|row| (field(row, 0), field(row, 1))).collect::<Vec<_>>())?;
+        }
+        Ok(())
+    }
+
+    async fn prepare_progress(&mut self) -> Result<()> {
+        let exists = self.statements.kind_of(&self.statements.options.progress);
+        if self.query(&exists).await?.is_empty() {
+            let created = self.query(&self.statements.create_progress()).await;
+            // Another sink may have been faster.
+            if created.is_err() && self.query(&exists).await?.is_empty() {
+                let remedy = "Grant CREATE in the schema, or create the table as the manual shows; progress.table names another one.";
+                return created.map(drop).map_err(|error| error.context("the progress table cannot be created").with_hint(remedy));
+            }
+        }
+        self.query(&self.statements.read_position(&self.name)).await.map(drop)
+    }
+
+    /// The stored position, which stays locked until the transaction ends.
+    async fn begin(&mut self) -> Result<i64> {
+        self.query(self.statements.begin()).await?;
+        self.is_in_transaction = true;
+        let rows = self.query(&self.statements.read_position(&self.name)).await?;
+        first(&rows, 0).parse().map_err(|_| Error::unavailable("the sink's row in the progress table is gone"))
+    }
+
+    async fn execute(&mut self, changes: &Changes) -> Result<()> {
+        for statement in self.statements.changes(changes)? {
+            self.query(&statement).await?;
+        }
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl SinkWriter for DatabaseWriter {
+    async fn position(&mut self, first: i64) -> Result<Option<i64>> {
+        self.query(&self.statements.enter_position(&self.name, first)).await?;
+        self.position = self.begin().await?;
+        self.rollback().await;
+        if self.position < first {
+            let message = format!("the target has {} changes of this sink, and had taken {first}", self.position);
+            return Err(Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, message).with_hint(
+                "It was restored, or has failed over to a replica that was behind. Empty the table, and create the sink again.",
+            ));
+        }
+        Ok(Some(self.position))
+    }
+
+    fn batching(&self) -> Batching {
+        Batching { rows: BATCH_ROWS, is_transactional: true, ..Batching::default() }
+    }
+
+    async fn write(&mut self, changes: Changes) -> Result<Written> {
+        if !self.is_in_transaction && self.begin().await? != self.position {
+            return Err(Error::unavailable("another writer of this sink has committed meanwhile"));
+        }
+        self.query("SAVEPOINT batch").await?;
+        let written = match self.execute(&changes).await {
+            Ok(()) => Written::All,
+            Err(error) if rejects_row(&error) => self.query("ROLLBACK TO SAVEPOINT batch").await.map(|_| Written::RejectedBatch(error))?,
+            Err(error) => return Err(error),
+        };
+        self.query("RELEASE SAVEPOINT batch").await?;
+        Ok(written)
+    }
+
+    async fn commit(&mut self, end: i64) -> Result<()> {
+        self.query(&self.statements.write_position(&self.name, end)).await?;
+        self.query("COMMIT").await?;
+        (self.position, self.is_in_transaction) = (end, false);
+        Ok(())
+    }
+
+    async fn rollback(&mut self) {
+        self.is_in_transaction = false;
+        // A connection that fails here has lost its transaction too.
+        let _ = self.query("ROLLBACK").await;
+    }
+}

@@ -1,0 +1,99 @@
+//! The options of connectors `postgres`, `mysql` and `jdbc`.
+
+use crate::database::TableName;
+use crate::database::login::{Dialect, Login};
+use crate::options::{Options, invalid};
+use eddyline_protocol::ConnectorSpec;
+use eddyline_types::{Error, Result, SqlState};
+use std::collections::BTreeMap;
+
+const URL: &str = "jdbc.url";
+
+/// Where a sink writes.
+pub(super) struct TargetOptions {
+    pub dialect: Dialect,
+    pub login: Login,
+    pub table: TableName,
+    pub progress: TableName,
+    /// Positions among the sink's columns. Empty: rows are appended.
+    pub key: Vec<usize>,
+    pub creates_table: bool,
+}
+
+/// The options of a `jdbc` sink, spelled as those of the other two.
+fn from_jdbc(given: &BTreeMap<String, String>) -> Result<(Dialect, BTreeMap<String, String>)> {
+    // It may hold a password, so it is not repeated.
+    let wrong = || invalid(URL, "...", "'jdbc:postgresql://host:port/database' or 'jdbc:mysql://host:port/database'");
+    let text = Options::new(given).required(URL, "the JDBC URL of the target")?;
+    let url = text.strip_prefix("jdbc:").and_then(|url| reqwest::Url::parse(url).ok()).ok_or_else(wrong)?;
+    let dialect = match url.scheme() {
+        "postgresql" => Dialect::Postgres,
+        "mysql" => Dialect::MySql,
+        _ => return Err(wrong()),
+    };
+    let decoded = |text: &str| form_urlencoded::parse(text.as_bytes()).map(|(name, _)| name).collect::<String>();
+    let host = url.host_str().ok_or_else(wrong)?.trim_matches(['[', ']']);
+    let mut options =
+        BTreeMap::from([("host".to_owned(), host.to_owned()), ("database".to_owned(), decoded(url.path().trim_start_matches('/')))]);
+    options.extend(url.port().map(|port| ("port".to_owned(), port.to_string())));
+    for (name, value) in url.query_pairs() {
+        let option = match name.to_lowercase().as_str() {
+            "user" => "user",
+            "password" => "password",
+            "sslmode" => "ssl.mode",
+            "sslrootcert" => "ssl.root.cert",
+            "currentschema" => "schema",
+            _ => {
+                return Err(invalid(
+                    URL,
+                    &format!("...{name}=..."),
+                    "only the parameters user, password, sslmode, sslrootcert and currentSchema",
+                ));
+            }
+        };
+        options.insert(option.to_owned(), value.into_owned());
+    }
+    let renamed =
+        |name: &String| ["table", "schema"].into_iter().find(|short| *name == format!("{short}.name")).map_or(name.clone(), str::to_owned);
+    options.extend(given.iter().filter(|(name, _)| *name != URL).map(|(name, value)| (renamed(name), value.clone())));
+    Ok((dialect, options))
+}
+
+impl TargetOptions {
+    pub fn parse(spec: &ConnectorSpec) -> Result<Self> {
+        let (dialect, given) = match spec.connector.as_str() {
+            "jdbc" => from_jdbc(&spec.options)?,
+            "mysql" => (Dialect::MySql, spec.options.clone()),
+            _ => (Dialect::Postgres, spec.options.clone()),
+        };
+        if !matches!(spec.format.as_str(), "" | "plain" | "upsert") || !spec.encode.is_empty() {
+            return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, "a sink into a database writes rows, not messages")
+                .with_hint("Use type = 'upsert' or 'append-only', without FORMAT and ENCODE."));
+        }
+        let mut options = Options::new(&given);
+        crate::sink::planner_options(&mut options);
+        let login = Login::parse(&mut options, dialect, ["host", "user", "database"])?;
+        let default_schema = if dialect == Dialect::Postgres { "public" } else { &login.database };
+        let schema = options.text("schema").unwrap_or(default_schema).to_owned();
+        let table = |name: &str| match name.split_once('.').filter(|_| !given.contains_key("schema")) {
+            Some((schema, name)) => TableName { schema: schema.to_owned(), name: name.to_owned() },
+            None => TableName { schema: schema.clone(), name: name.to_owned() },
+        };
+        let target = table(options.required("table", "the name of the target table")?);
+        let progress = options.text("progress.table").map_or(TableName { name: "eddyline_sink_progress".into(), ..target.clone() }, table);
+        let key = match spec.format.as_str() {
+            "upsert" => options.required("primary_key", "the columns by which the target's rows are found")?,
+            _ => options.text("primary_key").unwrap_or_default(),
+        };
+        let position = |name: &str| {
+            spec.columns.iter().position(|column| column.name == name).ok_or_else(|| invalid("primary_key", name, "columns of the sink"))
+        };
+        let key: Vec<usize> = key.split(',').map(str::trim).filter(|name| !name.is_empty()).map(position).collect::<Result<_>>()?;
+        if key.is_empty() && spec.format == "upsert" {
+            return Err(invalid("primary_key", "", "columns of the sink"));
+        }
+        let creates_table = options.flag("create_table_if_not_exists", false)?;
+        options.finish(&format!("connector \"{}\"", spec.connector))?;
+        Ok(TargetOptions { dialect, login, table: target, progress, key, creates_table })
+    }
+}

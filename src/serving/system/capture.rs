@@ -1,0 +1,154 @@
+//! `eddy_catalog.cdc_sources` and `eddy_catalog.cdc_tables`: how far change data capture is.
+
+use super::Origin;
+use super::state::SourceRow;
+use super::table::{LazyTable, int, long, maybe_text, schema, text};
+use arrow::datatypes::DataType;
+use datafusion::catalog::TableProvider;
+use datafusion::scalar::ScalarValue;
+use eddyline_env::clock;
+use eddyline_protocol::capture::{LOG_SPLIT, LogStatus, SNAPSHOT_REQUEST, TablePhase, TableStatus, table_split};
+use eddyline_protocol::{Catalog, JobStatus, Relation};
+use eddyline_types::ObjectId;
+use std::sync::Arc;
+
+/// A reader that has reported nothing for longer is held up, and its lag grows.
+const REPORT_SECONDS: f64 = 3.0;
+
+/// One source.
+#[derive(Clone, Debug, Default)]
+pub struct CaptureRow {
+    /// `starting`, `streaming`, `paused`, `retrying`, `lost` or `quarantined`.
+    pub status: &'static str,
+    /// In the log.
+    pub position: Option<String>,
+    /// The lag.
+    pub log: LogStatus,
+    /// Why it stands still.
+    pub error: Option<String>,
+}
+
+fn quarantine(catalog: &Catalog, relation: ObjectId) -> Option<String> {
+    match &catalog.jobs.get(&relation.into())?.status {
+        JobStatus::Quarantined { reason } => Some(reason.clone()),
+        JobStatus::Creating | JobStatus::Running => None,
+    }
+}
+
+fn option<'a>(relation: &'a Relation, name: &str) -> Option<&'a str> {
+    relation.spec.as_ref()?.options.get(name).map(String::as_str)
+}
+
+/// What the reader of a source reports.
+pub fn capture_row(catalog: &Catalog, splits: &[SourceRow], source: &Relation) -> CaptureRow {
+    let split = splits.iter().find(|split| split.source == source.id && split.split == LOG_SPLIT);
+    let mut log: LogStatus = split.and_then(|split| serde_json::from_str(split.end.as_ref()?).ok()).unwrap_or_default();
+    if log.measured_ms > 0 {
+        log.lag_seconds += (clock::unix_millis().saturating_sub(log.measured_ms) as f64 / 1e3 - REPORT_SECONDS).max(0.0);
+    }
+    let position = split.map(|split| split.offset.clone()).filter(|position| !position.is_empty());
+    let (quarantined, outage) = (quarantine(catalog, source.id), split.and_then(|split| split.outage.clone()));
+    let states = [
+        (quarantined.is_some(), "quarantined"),
+        (log.is_lost, "lost"),
+        (outage.is_some(), "retrying"),
+        (option(source, "paused") == Some("true") || option(source, "source_rate_limit") == Some("0"), "paused"),
+        (position.is_none(), "starting"),
+    ];
+    let status = states.into_iter().find(|(holds, _)| *holds).map_or("streaming", |(_, status)| status);
+    CaptureRow { status, position, log, error: quarantined.or(outage) }
+}
+
+/// What it reports of a table. A table that it has not taken up, or whose RESNAPSHOT it has not seen, waits for its snapshot.
+pub fn table_status(catalog: &Catalog, splits: &[SourceRow], table: &Relation) -> TableStatus {
+    let name = table_split(table.id);
+    let reported =
+        splits.iter().find(|split| split.split == name).and_then(|split| serde_json::from_str::<TableStatus>(&split.offset).ok());
+    let status = reported.unwrap_or_default();
+    let source = table.captured_from().and_then(|id| catalog.relations.get(&id)).map(|source| capture_row(catalog, splits, source));
+    let lost = source.filter(|source| source.status == "lost" && status.phase != TablePhase::Snapshot).and_then(|source| source.error);
+    match (quarantine(catalog, table.id), lost) {
+        (Some(reason), _) => TableStatus { phase: TablePhase::Stale, message: Some(reason), ..status },
+        _ if status.request != option(table, SNAPSHOT_REQUEST).unwrap_or_default() => {
+            TableStatus { source_table: status.source_table, ..TableStatus::default() }
+        }
+        (None, Some(reason)) => TableStatus { phase: TablePhase::Stale, message: Some(reason), ..status },
+        (None, None) => status,
+    }
+}
+
+fn maybe_long(value: Option<u64>) -> ScalarValue {
+    value.map_or(ScalarValue::Null, long)
+}
+
+pub(super) fn sources(origin: Origin) -> Arc<dyn TableProvider> {
+    let columns = schema(&[
+        ("id", DataType::Int32),
+        ("name", DataType::Utf8),
+        ("status", DataType::Utf8),
+        ("position", DataType::Utf8),
+        ("lag_bytes", DataType::Int64),
+        ("lag_seconds", DataType::Float64),
+        ("retained_bytes", DataType::Int64),
+        ("slot", DataType::Utf8),
+        ("publication", DataType::Utf8),
+        ("last_error", DataType::Utf8),
+    ]);
+    LazyTable::provider(columns, move |rows| {
+        let (catalog, splits) = (origin.view.catalog(), origin.system.sources());
+        for source in catalog.relations.values().filter(|relation| relation.is_capture()) {
+            let row = capture_row(&catalog, &splits, source);
+            rows.push(&[
+                ("id", int(source.id.0 as i32)),
+                ("name", text(&source.name)),
+                ("status", text(row.status)),
+                ("position", maybe_text(row.position)),
+                ("lag_bytes", maybe_long(row.log.lag_bytes)),
+                ("lag_seconds", ScalarValue::Float64((row.log.measured_ms > 0).then_some(row.log.lag_seconds))),
+                ("retained_bytes", maybe_long(row.log.retained_bytes)),
+                ("slot", maybe_text(option(source, "slot.name"))),
+                ("publication", maybe_text(option(source, "publication.name"))),
+                ("last_error", maybe_text(row.error)),
+            ])?;
+        }
+        Ok(())
+    })
+}
+
+pub(super) fn tables(origin: Origin) -> Arc<dyn TableProvider> {
+    let columns = schema(&[
+        ("id", DataType::Int32),
+        ("schema", DataType::Utf8),
+        ("name", DataType::Utf8),
+        ("source", DataType::Utf8),
+        ("source_table", DataType::Utf8),
+        ("status", DataType::Utf8),
+        ("snapshot_rows", DataType::Int64),
+        ("estimated_rows", DataType::Int64),
+        ("message", DataType::Utf8),
+    ]);
+    LazyTable::provider(columns, move |rows| {
+        let (catalog, splits) = (origin.view.catalog(), origin.system.sources());
+        for (table, source) in catalog.relations.values().filter_map(|table| Some((table, catalog.relations.get(&table.captured_from()?)?)))
+        {
+            let status = table_status(&catalog, &splits, table);
+            let phase = match status.phase {
+                TablePhase::Snapshot => "snapshot",
+                TablePhase::Streaming => "streaming",
+                TablePhase::Stale => "stale",
+            };
+            rows.push(&[
+                ("id", int(table.id.0 as i32)),
+                ("schema", text(&table.schema_name)),
+                ("name", text(&table.name)),
+                ("source", text(&source.name)),
+                ("source_table", maybe_text(Some(status.source_table).filter(|name| !name.is_empty()))),
+                ("status", text(phase)),
+                ("snapshot_rows", long(status.snapshot_rows)),
+                ("estimated_rows", maybe_long(status.estimated_rows)),
+                ("message", maybe_text(status.message)),
+            ])?;
+        }
+        Ok(())
+    })
+}

@@ -1,0 +1,128 @@
+"""Sinks into PostgreSQL and MySQL."""
+
+import os
+import statistics
+import time
+
+import pytest
+from producers.conftest import until
+
+from databases.servers import MySql, Postgres
+
+UPSERT = {"type": "upsert", "primary_key": "id", "create_table_if_not_exists": "true"}
+SINKS = "SELECT status, coalesce(last_error, '') FROM eddy_catalog.sinks"
+
+
+def arrives(server, database, ours, theirs):
+    expected = sorted(server.rows(ours), key=repr)
+    until(lambda: sorted(database.rows(theirs), key=repr), expected)
+
+
+def test_every_type_arrives_in_a_table_that_is_created(database, server):
+    server.run(
+        """CREATE TABLE t (id TEXT PRIMARY KEY, "a `b"" c" BOOLEAN, n NUMERIC(10,2), free NUMERIC, r REAL, d FLOAT8, raw BYTEA, doc JSONB, day DATE,
+           at TIMESTAMPTZ, clock TIME, wait INTERVAL, key UUID, list INT[])""",
+        r"""INSERT INTO t VALUES ('it''s \ é;--', true, -1.5, 1.25, 1.5, 1e300, '\x00ff', '{"a": "\\"}', '2024-02-29', '2024-02-29 12:00:00.5+02', '01:02:03',
+           '1 day', '0f8fad5b-d9cb-469f-a165-70867728950e', '{1,NULL}')""",
+        "INSERT INTO t (id) VALUES ('a'), ('A'), ('a '), ('')",
+        f"CREATE SINK s FROM t {database.sink('out', **UPSERT)}",
+        "DELETE FROM t WHERE id IN ('A', '')",
+    )
+    if database.connector == "postgres-cdc":
+        return arrives(server, database, "SELECT * FROM t", "SELECT * FROM out")
+    arrives(server, database, "SELECT id FROM t", "SELECT id FROM `out`")
+    assert database.rows("SELECT * FROM `out` WHERE n < 0")[0][1:] == (
+        *("1", "-1.50", "1.25" + "0" * 28, "1.5", "1e300", b"\x00\xff", r'{"a": "\\"}', "2024-02-29", "2024-02-29 10:00:00.500000", "01:02:03.000000"),
+        *("1 day", "0f8fad5b-d9cb-469f-a165-70867728950e", "{1,NULL}"),
+    )
+
+
+def test_a_target_with_only_key_columns_and_other_types_through_jdbc(database, server):
+    database.run("CREATE TABLE pairs (a BIGINT, b VARCHAR(9), since INT DEFAULT 5, PRIMARY KEY (a, b))", "INSERT INTO pairs VALUES (1, 'x', 0)")
+    scheme = "postgresql" if database.connector == "postgres-cdc" else "mysql"
+    url = f"jdbc:{scheme}://127.0.0.1:{database.port}/{database.database}?user=root"
+    server.run("CREATE TABLE t (a INT, b TEXT)", "INSERT INTO t VALUES (1, 'x'), (2, 'y'), (3, 'z')")
+    server.run(f"CREATE SINK s AS SELECT DISTINCT a, b FROM t WITH (connector = 'jdbc', jdbc.url = '{url}', table.name = 'pairs', type = 'upsert', primary_key = 'a,b')")
+    server.run("DELETE FROM t WHERE a = 3")
+    until(lambda: database.rows("SELECT * FROM pairs ORDER BY 1"), [("1", "x", "0"), ("2", "y", "5")])
+
+
+def test_a_rejected_row_names_its_constraint_and_holds_its_whole_checkpoint(database, server):
+    database.run("CREATE TABLE parents (id INT PRIMARY KEY)", "INSERT INTO parents VALUES (1)")
+    database.run("CREATE TABLE target (id INT PRIMARY KEY, parent INT, CONSTRAINT has_parent FOREIGN KEY (parent) REFERENCES parents (id))")
+    server.run("CREATE TABLE t (id INT PRIMARY KEY, parent INT)", f"CREATE SINK s FROM t {database.sink('target', **UPSERT)}")
+    server.run("INSERT INTO t SELECT n, CASE n WHEN 70 THEN 2 ELSE 1 END FROM generate_series(1, 100) n")
+    server.expect(SINKS, lambda rows: "has_parent" in rows[0][1])
+    assert database.value("SELECT count(*) FROM target") == "0"
+    server.run("ALTER SINK s SET on_error = 'record'")
+    until(lambda: database.value("SELECT count(*) FROM target"), "99")
+    server.expect(server.errors("s", "kind, row"), lambda rows: len(rows) == 1 and "70" in rows[0][1])
+
+
+def test_a_target_that_hangs_times_out_and_is_tried_again(database, server):
+    server.run("CREATE TABLE t (id INT PRIMARY KEY, v INT)", "INSERT INTO t VALUES (1, 1)", f"CREATE SINK s FROM t {database.sink('target', timeout='2s', **UPSERT)}")
+    arrives(server, database, "SELECT * FROM t", "SELECT * FROM target")
+    blocker = database.connect(autocommit=False)
+    blocker.cursor().execute("SELECT * FROM target FOR UPDATE")
+    server.run("UPDATE t SET v = 2")
+    server.expect(SINKS, lambda rows: "timeout" in rows[0][1])
+    blocker.rollback()
+    arrives(server, database, "SELECT * FROM t", "SELECT * FROM target")
+
+
+def test_a_checkpoint_of_many_batches_is_one_transaction(database, server):
+    server.run("CREATE TABLE t (id INT PRIMARY KEY)", f"CREATE SINK s FROM t {database.sink('target', **UPSERT)}", "INSERT INTO t SELECT generate_series(1, 150000)")
+    assert until(lambda: database.value("SELECT count(*) FROM target"), lambda count: count != "0") == "150000"
+
+
+def test_targets_that_cannot_work_are_refused(database, server):
+    database.run("CREATE TABLE loose (id INT, v INT)", "CREATE TABLE narrow (id INT PRIMARY KEY)")
+    server.run("CREATE TABLE t (id INT PRIMARY KEY, v INT)")
+    for table, options, part in [
+        ("absent", {"type": "upsert", "primary_key": "id"}, "create_table_if_not_exists"),
+        ("loose", UPSERT, "unique"),
+        ("narrow", UPSERT, "v"),
+        ("narrow", {"type": "upsert"}, "primary_key"),
+        ("narrow", UPSERT | {"port": 1}, "connection to"),
+        ("narrow", UPSERT | {"tabel": 1}, "tabel"),
+    ]:
+        assert part in server.refusal(f"CREATE SINK s FROM t {database.sink(table, **options)}")[1]
+
+
+@pytest.mark.parametrize("kind", [Postgres, MySql])
+def test_each_change_arrives_once_through_kills_and_an_outage(kind, cleaned, server):
+    """`SINK_OUTAGE_SECONDS` makes it longer."""
+    database = cleaned(kind())
+    database.use("bi")
+    server.run(
+        "CREATE TABLE events (n BIGINT) APPEND ONLY WITH (connector = 'datagen', fields.n.kind = 'sequence', datagen.rows.per.second = 2000) FORMAT PLAIN ENCODE JSON",
+        "CREATE MATERIALIZED VIEW totals AS SELECT n % 100 id, count(*) n FROM events GROUP BY 1 HAVING count(*) % 7 <> 0",
+        f"CREATE SINK upserts FROM totals {database.sink('totals', **UPSERT)}",
+        f"CREATE SINK appends FROM events {database.sink('events', type='append-only', create_table_if_not_exists='true')}",
+    )
+
+    def freshness(seconds):
+        """How long a view beside the sinks shows the same rows, in milliseconds."""
+        waits, until_time = [], time.monotonic() + seconds
+        while (began := time.monotonic()) < until_time:
+            before = server.rows("SELECT sum(n) FROM totals")
+            while server.rows("SELECT sum(n) FROM totals") == before:
+                time.sleep(0.005)
+            waits.append(1000 * (time.monotonic() - began))
+        return round(statistics.median(waits)), round(max(waits))
+
+    outage = float(os.environ.get("SINK_OUTAGE_SECONDS", "3"))
+    usual = freshness(outage / 3)
+    for pause in (1.3, 1.05, 1.7):
+        time.sleep(pause)
+        server.restart()
+    database.kill()
+    print("freshness, median and maximum:", usual, "and during the outage", freshness(outage))
+    database.start()
+    time.sleep(1)
+    server.restart()
+    server.run("ALTER TABLE events PAUSE")
+    time.sleep(0.5)
+    server.run("FLUSH")
+    arrives(server, database, "SELECT * FROM totals", "SELECT * FROM totals")
+    arrives(server, database, *["SELECT count(*), count(DISTINCT n), sum(n) FROM events"] * 2)
