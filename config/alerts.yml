@@ -26,6 +26,21 @@ groups:
         for: 15m
         annotations:
           summary: "{{ $labels.name }} reads its source more slowly than it grows"
+      - alert: EddylineCdcLags
+        expr: max by (name) (eddyline_cdc_lag_seconds) > 60
+        for: 5m
+        annotations:
+          summary: "{{ $labels.name }} is more than a minute behind its database; see eddy_catalog.cdc_sources"
+      - alert: EddylineCdcRetainsWal
+        expr: max by (name) (eddyline_cdc_retained_log_bytes) > 10e9
+        for: 5m
+        annotations:
+          summary: "the replication slot of {{ $labels.name }} retains more than 10 GB of WAL"
+      - alert: EddylineCdcTableStale
+        expr: max by (name) (eddyline_cdc_stale_tables) > 0
+        for: 1m
+        annotations:
+          summary: "tables of {{ $labels.name }} have missed changes; see eddy_catalog.cdc_tables"
       - alert: EddylineObjectStoreFails
         expr: sum(rate(eddyline_object_store_requests_total{outcome!="ok"}[5m])) > 0.1 * sum(rate(eddyline_object_store_requests_total[5m]))
         for: 5m

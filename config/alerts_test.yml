@@ -94,3 +94,20 @@ tests:
       - eval_time: 4m
         alertname: EddylineLeaderChanges
         exp_alerts: [{ exp_annotations: { summary: "the meta group keeps electing leaders: its disks or its network are too slow" } }]
+
+  - name: a source whose log has a gap
+    interval: 30s
+    input_series:
+      - { series: 'eddyline_cdc_lag_seconds{name="shop"}', values: "0+30x30" }
+      - { series: 'eddyline_cdc_retained_log_bytes{name="shop"}', values: "0+2e9x30" }
+      - { series: 'eddyline_cdc_stale_tables{name="shop"}', values: "0 2x30" }
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: EddylineCdcLags
+        exp_alerts: [{ exp_labels: { name: shop }, exp_annotations: { summary: "shop is more than a minute behind its database; see eddy_catalog.cdc_sources" } }]
+      - eval_time: 10m
+        alertname: EddylineCdcRetainsWal
+        exp_alerts: [{ exp_labels: { name: shop }, exp_annotations: { summary: "the replication slot of shop retains more than 10 GB of WAL" } }]
+      - eval_time: 2m
+        alertname: EddylineCdcTableStale
+        exp_alerts: [{ exp_labels: { name: shop }, exp_annotations: { summary: "tables of shop have missed changes; see eddy_catalog.cdc_tables" } }]

@@ -17,14 +17,15 @@ const TRANSACTION_SHARE: u64 = 64;
 /// Opens readers with the secrets that their options name.
 pub(super) fn open_source(vault: &Arc<Vault>, meta: &Meta, config: &Config, frontend: watch::Receiver<Option<Frontend>>) -> OpenSource {
     let (vault, meta) = (vault.clone(), meta.clone());
-    let (spool_dir, transaction_bytes) = (config.data_dir.clone(), (config.memory_limit_bytes / TRANSACTION_SHARE) as usize);
+    let (spool_dir, limit) = (config.data_dir.clone(), config.memory_limit_bytes);
     Arc::new(move |opening: SourceOpening| {
         let spec = vault.reveal(&opening.spec, &meta.catalog().secrets);
         let defaults = column_defaults(&meta.catalog(), &opening.spec.columns);
         let capture = opening.spec.is_capture().then(|| CaptureContext {
             source: opening.relation,
             catalog: meta.watch_catalog(),
-            transaction_bytes,
+            transaction_bytes: (limit / TRANSACTION_SHARE) as usize,
+            is_memory_short: Arc::new(move || super::memory::is_short(limit)),
             spool_dir: spool_dir.clone(),
             host: capture_host(frontend.clone(), opening.relation),
         });

@@ -48,6 +48,11 @@ fn next_share(limit: u64, resident: u64, share: u64) -> u64 {
     ((share as f64 + change).max(0.0) as u64).clamp(most / 4, most)
 }
 
+/// Whether the process has no room for a burst of work.
+pub(crate) fn is_short(limit: u64) -> bool {
+    resident_bytes().is_some_and(|resident| resident > limit / 4 * 3)
+}
+
 /// Pages of the process that are in memory, where the system tells.
 fn resident_bytes() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;

@@ -1,9 +1,11 @@
 """Change data capture from PostgreSQL: its types, its snapshots, and the ways in which its log can fail us."""
 
+import re
 import shutil
 import subprocess
 import threading
 import time
+from pathlib import Path
 
 import pytest
 import requests
@@ -186,6 +188,9 @@ def test_the_slot_advances_while_our_tables_are_quiet_and_goes_with_the_source(p
     server.expect("SELECT status, lag_bytes > 1e6, retained_bytes >= lag_bytes, lag_seconds > 1 FROM eddy_catalog.cdc_sources", [("paused", "t", "t", "t")])
     lines = requests.get(f"{server.http}/metrics", timeout=10).text.splitlines()
     assert [float(line.split()[1]) > 1e6 for line in lines if line.startswith("eddyline_cdc_retained_log_bytes")] == [True]
+    config = Path(__file__).parents[2] / "config"
+    used = set(re.findall(r"eddyline_cdc_\w+", (config / "alerts.yml").read_text() + (config / "grafana/cdc.json").read_text()))
+    assert used == {line.partition("{")[0] for line in lines if line.startswith("eddyline_cdc_") and 'name="shop"' in line}
     assert server.refusal("DROP SOURCE shop")[0] == "2BP01"
     server.run("ALTER SOURCE shop RESUME", "DROP TABLE t")
     assert postgres.rows("SELECT * FROM pg_publication_tables") == []

@@ -16,7 +16,7 @@ fn config(path: &str) -> String {
 /// Every query of every dashboard, with its panel.
 fn queries() -> Vec<(String, String)> {
     let mut all = Vec::new();
-    for name in ["overview", "streaming", "storage", "meta", "serving"] {
+    for name in ["overview", "streaming", "storage", "meta", "serving", "cdc"] {
         let dashboard: Value = serde_json::from_str(&config(&format!("grafana/{name}.json"))).expect("JSON");
         for panel in dashboard["panels"].as_array().expect("panels") {
             for target in panel["targets"].as_array().expect("targets") {
@@ -55,6 +55,8 @@ async fn every_metric_of_dashboards_and_alerts_exists() {
     wanted.extend(queries().iter().flat_map(|(_, query)| names(query)));
     // Only with Kafka: `kafka_source` looks for it.
     assert!(wanted.remove("eddyline_source_lag_messages"));
+    // `tests/databases` looks for these.
+    wanted.retain(|name| !name.starts_with("eddyline_cdc_"));
     let deadline = Instant::now() + PATIENCE;
     loop {
         let known = names(&request(&server, "GET", "/metrics", None).1);

@@ -8,6 +8,9 @@ use std::time::Duration;
 /// For the connection, TLS and authentication together.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Several times the bundle of all public authorities.
+const MAX_PEM_BYTES: u64 = 4 << 20;
+
 /// Which server it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Dialect {
@@ -86,9 +89,16 @@ impl Login {
 
     /// The authorities that the user trusts, as PEM; `None`: the public ones.
     pub fn root_certificates(&self) -> Result<Option<Vec<u8>>> {
+        let is_small_file = |path: &str| std::fs::metadata(path).is_ok_and(|file| file.is_file() && file.len() <= MAX_PEM_BYTES);
         let read = |given: &String| match given.contains("-----BEGIN") {
             true => Ok(given.clone().into_bytes()),
-            false => std::fs::read(given).map_err(|e| invalid("ssl.root.cert", given, &format!("PEM text or a readable PEM file ({e})"))),
+            false => {
+                let pem = is_small_file(given)
+                    .then(|| std::fs::read(given).ok())
+                    .flatten()
+                    .filter(|pem| pem.windows(10).any(|w| w == b"-----BEGIN"));
+                pem.ok_or_else(|| invalid("ssl.root.cert", given, "PEM text, or the path of a readable PEM file"))
+            }
         };
         self.root_certificates.as_ref().map(read).transpose()
     }

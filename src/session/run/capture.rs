@@ -189,7 +189,7 @@ pub(crate) async fn release(session: &Session, before: &Catalog) -> Vec<Notice> 
 }
 
 /// Whether a source or captured table is still starting. An error: it will not finish by itself.
-pub(crate) fn is_starting(frontend: &Frontend, relation: &Relation) -> Result<bool> {
+fn is_starting(frontend: &Frontend, relation: &Relation) -> Result<bool> {
     let stopped = |reason: String| {
         Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, format!("\"{}\" does not follow its source: {reason}", relation.name))
     };
@@ -201,6 +201,28 @@ pub(crate) fn is_starting(frontend: &Frontend, relation: &Relation) -> Result<bo
     match table.phase {
         TablePhase::Stale => Err(stopped(table.message.unwrap_or_default())),
         phase => Ok(phase == TablePhase::Snapshot),
+    }
+}
+
+/// Returns when a table is not being copied. Fails if its source waits for the user.
+pub(crate) async fn wait_for_snapshot(frontend: &Frontend, table: ObjectId, cancel: &Cancel) -> Result<()> {
+    // RESUME and RESNAPSHOT reach the reader a moment after their statement has returned.
+    let mut running_at = clock::now();
+    loop {
+        let catalog = frontend.catalog();
+        let Some(table) = catalog.relations.get(&table).filter(|table| is_starting(frontend, table).unwrap_or(false)) else {
+            return Ok(());
+        };
+        match frontend.capture_row(&*source_of(&catalog, table)?).status {
+            status @ ("paused" | "lost" | "quarantined") if running_at.elapsed() > SHORT_SNAPSHOT => {
+                let message = format!("the snapshot of \"{}\" cannot finish: its source is {status}", table.name);
+                return Err(Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, message).with_hint("See eddy_catalog.cdc_sources."));
+            }
+            "paused" | "lost" | "quarantined" => {}
+            _ => running_at = clock::now(),
+        }
+        cancel.check()?;
+        clock::sleep(5 * LOOK).await;
     }
 }
 
@@ -281,11 +303,7 @@ async fn verify(session: &Session, table: &Relation, cancel: &Cancel) -> Result<
     let (revealed, mut copy) = (Revealed::of(frontend, &source)?, PinnedCopy { frontend, table, source: source.id, reader: None });
     let mut attempts = 1;
     let found = loop {
-        while is_starting(frontend, table).unwrap_or(false) {
-            is_starting(frontend, &source)?;
-            cancel.check()?;
-            clock::sleep(LOOK).await;
-        }
+        wait_for_snapshot(frontend, table.id, cancel).await?;
         let is_following = is_starting(frontend, table).is_ok() && frontend.capture_row(&source).status == "streaming";
         match revealed.ask(cancel, capture::verify(&revealed.spec, table.id, &spec_of(table), &mut copy, is_following)).await {
             Err(error) if error.sqlstate() == SqlState::SERIALIZATION_FAILURE && attempts < VERIFY_ATTEMPTS => attempts += 1,

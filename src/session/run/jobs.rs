@@ -72,18 +72,11 @@ pub(crate) async fn wait(session: &mut Session, cancel: &Cancel) -> Result<Outco
         cancel.check()?;
         clock::sleep(LOOK).await;
     }
-    let mut has_captures = false;
-    loop {
-        let catalog = session.frontend.catalog();
-        let mut tables = catalog.relations.values().filter(|relation| relation.captured_from().is_some());
-        has_captures |= tables.clone().next().is_some();
-        if !tables.any(|table| capture::is_starting(&session.frontend, table).unwrap_or(false)) {
-            break;
-        }
-        cancel.check()?;
-        clock::sleep(5 * LOOK).await;
+    let tables: Vec<_> = session.frontend.catalog().relations.values().filter(|table| table.captured_from().is_some()).cloned().collect();
+    for table in &tables {
+        capture::wait_for_snapshot(&session.frontend, table.id, cancel).await?;
     }
-    if has_captures {
+    if !tables.is_empty() {
         // The last rows of a snapshot can be read after the next barrier.
         dml::flush(session, cancel).await?;
     }

@@ -41,6 +41,8 @@ pub struct CaptureContext {
     pub catalog: watch::Receiver<Arc<Catalog>>,
     /// A larger transaction is applied over several epochs, while readers wait.
     pub transaction_bytes: usize,
+    /// Whether the process is near its memory limit. Such a transaction then slows down.
+    pub is_memory_short: Arc<dyn Fn() -> bool + Send + Sync>,
     /// For transactions that wait for their commit.
     pub spool_dir: PathBuf,
     /// What it asks the rest of the system for.

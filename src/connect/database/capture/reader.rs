@@ -31,6 +31,8 @@ const TICK: Duration = Duration::from_millis(250);
 const IDLE_PROGRESS: Duration = Duration::from_secs(2);
 const FIRST_RETRY: Duration = Duration::from_millis(100);
 const LONGEST_RETRY: Duration = Duration::from_secs(5);
+const SHORT_WAIT: Duration = Duration::from_millis(20);
+const MEMORY_WAIT: Duration = Duration::from_millis(500);
 const BATCHES_AHEAD: usize = 8;
 /// The note with a [`Partial`]; empty if there is none.
 pub(super) const PARTIAL_NOTE: &str = "-partial";
@@ -449,6 +451,11 @@ impl<D: Database> Capture<D> {
             if undurable_bytes > self.context.transaction_bytes {
                 undurable_bytes = 0;
                 self.wait_durable().await?;
+                // Compaction and the allocator need a moment to give memory back. What others hold must not stop the source.
+                let until = clock::now() + MEMORY_WAIT;
+                while (self.context.is_memory_short)() && clock::now() < until {
+                    clock::sleep(SHORT_WAIT).await;
+                }
             }
         }
         self.partial = None;
@@ -469,7 +476,7 @@ impl<D: Database> Capture<D> {
             if self.sent.iter().all(|(name, sent)| durable.get(name) == Some(sent)) {
                 return Ok(());
             }
-            clock::sleep(Duration::from_millis(20)).await;
+            clock::sleep(SHORT_WAIT).await;
         }
     }
 

@@ -25,7 +25,7 @@ const CHUNK_BYTES: usize = 3 << 20;
 const MAX_HELD: usize = 10_000;
 /// After a snapshot that could not be placed in the log, or while writers are waited for.
 const SHORT_WAIT: Duration = Duration::from_millis(10);
-/// After an error.
+/// After an error, and for the log to reach a snapshot.
 const LONG_WAIT: Duration = Duration::from_secs(2);
 
 /// The connection that snapshots are read over.
@@ -220,7 +220,12 @@ impl<D: Database> Capture<D> {
         }
         let (name, has_key, version) = (table.name.clone(), table.has_key(), table.version);
         let mut is_unknown = false;
+        let deadline = clock::now() + LONG_WAIT;
         while ahead.offset() < cut.end() {
+            if held.is_empty() && clock::now() > deadline {
+                // The log is far behind. The slot must be acknowledged while it catches up.
+                return Ok(false);
+            }
             if log.is_empty() && self.outbox.deadline().is_some() {
                 self.flush(false).await?;
             }

@@ -77,7 +77,8 @@ fn roots(login: &Login) -> Result<RootCertStore> {
     let mut roots = RootCertStore::empty();
     match login.root_certificates()? {
         Some(pem) => {
-            if roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&pem).flatten()).0 == 0 {
+            let (added, _) = roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&pem).flatten());
+            if added == 0 {
                 return Err(invalid("ssl.root.cert", "...", "certificates in PEM"));
             }
         }

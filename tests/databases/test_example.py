@@ -1,0 +1,52 @@
+"""`examples/cdc`, and the statements of `docs/databases.md`."""
+
+import re
+import subprocess
+from pathlib import Path
+
+from producers.conftest import until
+
+from databases.servers import Postgres
+
+ROOT = Path(__file__).parents[2]
+TOTALS = """SELECT country, count(DISTINCT o.id), sum(quantity * price) FROM customers c JOIN orders o ON customer_id = c.id
+    JOIN order_lines ON order_id = o.id WHERE status <> 'cancelled' GROUP BY 1 ORDER BY 1"""
+
+
+def blocks(page):
+    return re.findall(r"```sql\n(.*?)```", (ROOT / page).read_text(), re.DOTALL)
+
+
+def shop_and_reporting(cleaned):
+    shop, reporting = cleaned(Postgres()), cleaned(Postgres())
+    shop.use("shop")
+    reporting.use("reporting")
+    shop.run(*blocks("examples/cdc/README.md"))
+    return shop, reporting
+
+
+def test_the_example_keeps_its_totals(cleaned, server):
+    shop, reporting = shop_and_reporting(cleaned)
+    variables = {"user": "root", "password": "unused", "shop_port": shop.port, "reporting_port": reporting.port}
+    variables |= {"shop_host": "127.0.0.1", "reporting_host": "127.0.0.1", "ON_ERROR_STOP": 1}
+    subprocess.run(["psql", server.url, "-f", ROOT / "examples/cdc/shop.sql", *(f"-v{name}={value}" for name, value in variables.items())], check=True)
+    for change in [
+        "INSERT INTO orders VALUES (3, 1); INSERT INTO order_lines VALUES (3, 1, 5, 1.25)",
+        "UPDATE customers SET country = 'BR' WHERE id = 2",
+        "UPDATE orders SET status = 'cancelled' WHERE id = 1; DELETE FROM orders WHERE id = 2",
+    ]:
+        shop.run(change)
+        until(lambda: reporting.rows("SELECT * FROM totals ORDER BY 1"), shop.rows(TOTALS))
+    server.run("DROP SOURCE shop CASCADE")
+    assert shop.rows("SELECT * FROM pg_replication_slots") == []
+
+
+def test_the_statements_of_the_manual_run(cleaned, server):
+    shop, reporting = shop_and_reporting(cleaned)
+    shop.run("CREATE USER cdc SUPERUSER")
+    reporting.run("CREATE USER writer SUPERUSER")
+    for block in blocks("docs/databases.md"):
+        block = block.replace("'db.example.com', port = '5432'", f"'127.0.0.1', port = '{shop.port}'")
+        block = block.replace("'bi.example.com', port = '5432'", f"'127.0.0.1', port = '{reporting.port}'")
+        (reporting if "eddyline_sink_progress" in block else server).run(*block.split(";\n")[:-1])
+    until(lambda: reporting.rows("SELECT * FROM orders_by_status"), [("open", "2")])
