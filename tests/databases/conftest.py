@@ -3,9 +3,8 @@
 import contextlib
 
 import pytest
-from producers.conftest import NUMBERS, Server, until
-
 from databases.servers import MySql, Postgres
+from producers.conftest import NUMBERS, Server, until
 
 
 class Eddyline(Server):

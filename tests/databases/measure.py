@@ -8,11 +8,10 @@ import tempfile
 import time
 from pathlib import Path
 
-from event_time.measure import cpu_seconds
-from producers.conftest import until
-
 from databases.conftest import Eddyline
 from databases.servers import Postgres
+from event_time.measure import cpu_seconds
+from producers.conftest import until
 
 
 def snapshot(postgres, server):
@@ -60,7 +59,7 @@ def changes(postgres, server):
     postgres.run("ALTER SYSTEM SET wal_sender_timeout = 0", "SELECT pg_reload_conf()")
     debezium = Debezium(postgres, server.folder.parent)
     try:
-        until(lambda: postgres.value("SELECT count(*) FROM pg_stat_replication"), "2")
+        until(lambda: postgres.value("SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming'"), "2")
         for done in range(1, 5):
             server.run("ALTER SOURCE shop PAUSE")
             subprocess.run(["kill", "-STOP", str(debezium.process.pid)], check=True)

@@ -10,7 +10,6 @@ import time
 import psycopg
 import pymysql
 import pytest
-
 from databases.servers import MySql, Postgres
 from databases.test_capture import numbers
 

@@ -6,7 +6,6 @@ import time
 
 import psycopg
 import pytest
-
 from databases.conftest import Eddyline
 
 DIGITS = "(SELECT 0 d UNION ALL SELECT 1 UNION ALL SELECT 2 UNION ALL SELECT 3 UNION ALL SELECT 4 UNION ALL SELECT 5 UNION ALL SELECT 6 UNION ALL SELECT 7 UNION ALL SELECT 8 UNION ALL SELECT 9)"
@@ -200,3 +199,13 @@ def test_wrong_statements_are_refused_by_name(database, server):
     ]:
         found = server.refusal(statement)
         assert found[0] == state and part in found[1], (statement, found)
+
+
+def test_a_renamed_source_is_named_by_its_tables(database, server):
+    database.run("CREATE TABLE t (id INT PRIMARY KEY)")
+    server.run(database.source())
+    server.capture("t")
+    server.run("ALTER SOURCE shop RENAME TO store", "ALTER TABLE t RENAME TO u")
+    assert 'FROM "store" TABLE' in server.rows("SHOW CREATE TABLE u")[0][1]
+    database.run("INSERT INTO t VALUES (1)")
+    server.expect("SELECT * FROM u", [("1",)])

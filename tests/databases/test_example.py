@@ -4,9 +4,8 @@ import re
 import subprocess
 from pathlib import Path
 
-from producers.conftest import until
-
 from databases.servers import Postgres
+from producers.conftest import until
 
 ROOT = Path(__file__).parents[2]
 TOTALS = """SELECT country, count(DISTINCT o.id), sum(quantity * price) FROM customers c JOIN orders o ON customer_id = c.id

@@ -1,7 +1,6 @@
 """Change data capture from MySQL: its types, and the ways in which its log can fail us."""
 
 import pytest
-
 from databases.servers import MySql
 
 # Type, a value as MySQL's manual writes it, and what we show.

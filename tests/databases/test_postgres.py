@@ -9,9 +9,8 @@ from pathlib import Path
 
 import pytest
 import requests
-from producers.conftest import until
-
 from databases.servers import USER, Postgres
+from producers.conftest import until
 
 # Types and values from chapter 8 of PostgreSQL's manual.
 TYPES = {

@@ -5,9 +5,8 @@ import statistics
 import time
 
 import pytest
-from producers.conftest import until
-
 from databases.servers import MySql, Postgres
+from producers.conftest import until
 
 UPSERT = {"type": "upsert", "primary_key": "id", "create_table_if_not_exists": "true"}
 SINKS = "SELECT status, coalesce(last_error, '') FROM eddy_catalog.sinks"

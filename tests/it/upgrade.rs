@@ -107,6 +107,12 @@ async fn watermarks_open_windows_and_timers_are_stored() {
 }
 
 #[tokio::test]
+async fn captured_tables_and_their_positions_are_stored() {
+    let dir = copy_of("capture/codec-14");
+    check(&Server::start(dir.path()), "capture", "codec-14").await;
+}
+
+#[tokio::test]
 async fn the_backups_of_every_release_restore() {
     for release in ["b363a0d-backup", "codec-11"] {
         let dir = tempfile::tempdir().expect("a folder");

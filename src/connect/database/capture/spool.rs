@@ -196,7 +196,11 @@ mod tests {
         let layout = |name: &str| Arc::new(Layout { table: TableName { schema: "s".into(), name: name.into() }, header: vec![] });
         let (layouts, mut spool) = ([layout("a"), layout("b")], Spool::new(Arc::new(std::env::temp_dir())));
         for n in 0..2_000_000_u32 {
-            spool.push(&layouts[n as usize % 2], |out| Ok(out.extend(n.to_be_bytes()))).unwrap();
+            let write = |out: &mut Vec<u8>| {
+                out.extend(n.to_be_bytes());
+                Ok(())
+            };
+            spool.push(&layouts[n as usize % 2], write).unwrap();
         }
         assert!(spool.file.is_some() && spool.memory_bytes <= MEMORY_BYTES);
         let packets = spool.into_packets().map(Result::unwrap).filter(|packet| packet.layout.table.name == "b");

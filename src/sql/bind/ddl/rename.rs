@@ -60,14 +60,17 @@ fn reading(reader: &Arc<Relation>, old: &Relation, new: &str) -> Result<(eddylin
     }
     let parsed = parse(&reader.definition)?;
     let sink = parsed.first().and_then(|p| if let Tree::Create(tree) = &p.tree { Some((p, tree)) } else { None });
-    // CREATE SINK .. FROM name, or INTO name.
+    // CREATE SINK .. FROM name, or INTO name; CREATE TABLE .. FROM name TABLE.
     let named = |name: Option<&ObjectName>| {
         let place = Place { ident: name?.0.last()?.as_ident()?.clone(), alias: OldAlias::None };
         Some(replaced(&reader.definition, &sink?.0.positions, vec![place], new))
     };
     let is_target = reader.target_table() == Some(old.id);
-    let definition =
-        named(sink.and_then(|(_, tree)| if is_target { tree.into.as_ref().map(|(name, _)| name) } else { tree.from.as_ref() }));
+    let definition = named(sink.and_then(|(_, tree)| match (&tree.into, &tree.captured) {
+        (Some((name, _)), _) if is_target => Some(name),
+        (_, Some((source, _))) => Some(source),
+        _ => tree.from.as_ref(),
+    }));
     let Some(query) = reader.query.as_ref().filter(|_| !is_target) else {
         return Ok((reader.id, reader.query.clone(), definition.unwrap_or_else(|| reader.definition.clone())));
     };
