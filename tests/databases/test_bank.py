@@ -17,11 +17,11 @@ SECONDS, SCALE = float(os.environ.get("BANK_SECONDS", "15")), int(os.environ.get
 TABLES = ["pgbench_accounts", "pgbench_tellers", "pgbench_branches", "pgbench_history"]
 VIEWS = {
     "accounts": "SELECT bid, sum(abalance) total FROM pgbench_accounts GROUP BY bid",
-    "busy": "SELECT t.tid, count(*), sum(delta) FROM pgbench_history h JOIN pgbench_tellers t ON h.tid = t.tid GROUP BY t.tid",
+    "busy": "SELECT t.tid, n, moved FROM (SELECT tid, count(*) n, sum(delta) moved FROM pgbench_history GROUP BY tid) h JOIN pgbench_tellers t ON h.tid = t.tid",
     "rich": "SELECT aid, abalance FROM pgbench_accounts ORDER BY abalance DESC, aid LIMIT 10",
 }
 BALANCES = """SELECT (SELECT sum(total) FROM accounts), (SELECT sum(tbalance) FROM pgbench_tellers), (SELECT sum(bbalance) FROM pgbench_branches),
-    (SELECT coalesce(sum(sum), 0) FROM busy)"""
+    (SELECT coalesce(sum(moved), 0) FROM busy)"""
 
 
 def create_bank(database):
