@@ -14,7 +14,12 @@ use std::sync::Arc;
 const ATTEMPTS: usize = 1000;
 
 /// A relation has only part of a source's transaction.
-pub const INCOMPLETE: eddyline_types::SqlState = eddyline_types::SqlState("55P03");
+const INCOMPLETE: eddyline_types::SqlState = eddyline_types::SqlState("55P03");
+
+/// Whether a read failed because its relation has only part of a source's transaction. Lock errors share the SQLSTATE.
+pub fn is_incomplete(error: &Error) -> bool {
+    error.sqlstate() == INCOMPLETE && error.kind() == eddyline_types::ErrorKind::Unavailable
+}
 
 /// What exists and how far it is, as meta publishes it.
 pub trait ClusterView: Send + Sync + 'static {

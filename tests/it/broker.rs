@@ -16,7 +16,7 @@ const BROKER: &str = "noida-db==0.2.3";
 
 /// A Python environment with these packages, made once beside the build's files.
 pub fn python(name: &str, packages: &[&str]) -> PathBuf {
-    install(name, "python3 with venv (Debian: python3-venv) and access to PyPI", |home| {
+    install(name, &packages.join("\n"), "python3 with venv (Debian: python3-venv) and access to PyPI", |home| {
         succeeds(Command::new("python3").args(["-m", "venv"]).arg(home))
             && succeeds(Command::new(home.join("bin/pip")).args(["install", "-q"]).args(packages))
     })
@@ -26,15 +26,15 @@ pub fn succeeds(command: &mut Command) -> bool {
     command.stdout(Stdio::null()).status().is_ok_and(|s| s.success())
 }
 
-/// The folder that `attempt` fills, once for all test processes.
-pub fn install(name: &str, needs: &str, attempt: impl Fn(&Path) -> bool) -> PathBuf {
+/// The folder that `attempt` fills, once for all test processes, and again when its `contents` change.
+pub fn install(name: &str, contents: &str, needs: &str, attempt: impl Fn(&Path) -> bool) -> PathBuf {
     let home = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     let lock = std::fs::File::create(home.with_file_name(format!("{name}.lock"))).expect("a file can be written");
     lock.lock().expect("a lock");
     let complete = home.join("complete");
-    if !complete.exists() {
+    if !std::fs::read_to_string(&complete).is_ok_and(|installed| installed == contents) {
         assert!((0..3).any(|_| attempt(&home)), "cannot install {name}: this test needs {needs}");
-        std::fs::write(&complete, "").expect("a file can be written");
+        std::fs::write(&complete, contents).expect("a file can be written");
     }
     home
 }

@@ -20,7 +20,7 @@ fn program() -> PathBuf {
     if succeeds(Command::new("weed").arg("version")) {
         return "weed".into();
     }
-    let home = install("seaweedfs", "SeaweedFS (`weed`) or micromamba on the PATH", |home| {
+    let home = install("seaweedfs", SERVER, "SeaweedFS (`weed`) or micromamba on the PATH", |home| {
         succeeds(Command::new("micromamba").args(["create", "-y", "-c", "conda-forge", SERVER, "-p"]).arg(home))
     });
     home.join("bin/weed")

@@ -47,8 +47,13 @@ fn no_page_is_left_out() {
         }
         let (text, name) = (std::fs::read_to_string(&page).expect("text"), format!("docs/{}", page.file_name().expect("named").display()));
         let is_run = PAGES.iter().any(|(known, _)| *known == name);
-        // Certificates of a cluster are made there, with a program that is not ours.
-        assert!(is_run || name == "docs/cluster.md" || !text.contains("```sql") && !text.contains("```sh"), "{name}");
+        // Certificates of a cluster are made there, with a program that is not ours. `tests/databases` runs its own page.
+        assert!(
+            is_run
+                || ["docs/cluster.md", "docs/databases.md"].contains(&name.as_str())
+                || !text.contains("```sql") && !text.contains("```sh"),
+            "{name}"
+        );
     }
 }
 

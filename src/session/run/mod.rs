@@ -53,7 +53,7 @@ pub(crate) async fn run(session: &mut Session, prepared: &Prepared, parameters: 
         Box::pin(dml::write_collected(session, cancel)).await?;
     }
     let mut done = run_bound(session, &bound, parameters, cancel).await;
-    while done.as_ref().is_err_and(|error| error.sqlstate() == eddyline_serving::pin::INCOMPLETE) && is_read_first(&bound) {
+    while done.as_ref().is_err_and(eddyline_serving::pin::is_incomplete) && is_read_first(&bound) {
         cancel.check()?;
         clock::sleep(INCOMPLETE_WAIT).await;
         let bound = prepared.current_plan(session)?;
