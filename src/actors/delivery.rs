@@ -383,11 +383,14 @@ impl Delivery {
         versions.changed().await.map_err(|_| Error::cancelled("the store was closed"))
     }
 
-    /// The progress at a commit that has no source transaction in part.
+    /// The progress at a commit that has no source transaction in part, once the transaction that creates the sink has committed.
     async fn whole_progress(&self) -> Result<Option<Progress>> {
         let mut catalog = self.hub.config().catalog.clone();
         loop {
-            let is_whole = catalog.wait_for(|catalog| catalog.incomplete_source(self.relation).is_none()).await.map(drop);
+            let is_ready = |catalog: &Arc<eddyline_protocol::Catalog>| {
+                catalog.incomplete_source(self.relation).is_none() && !catalog.staged.contains_key(&self.relation)
+            };
+            let is_whole = catalog.wait_for(is_ready).await.map(drop);
             is_whole.map_err(|_| Error::cancelled("the node is stopping"))?;
             let progress = self.progress().await?;
             if catalog.borrow().incomplete_source(self.relation).is_none() {

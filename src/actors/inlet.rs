@@ -391,6 +391,9 @@ impl DmlPort {
 
     /// Whether changes are of the table as it is now: it may have been altered since they were computed.
     pub fn check(&self, changes: &DmlChanges) -> Result<()> {
+        if changes.generation.is_some_and(|generation| generation != self.generation) {
+            return Err(restarted());
+        }
         let has = |chunks: &[Chunk], width: usize| chunks.iter().all(|c| c.batch().num_columns() == width);
         if has(&changes.inserts, self.widths.0) && has(&changes.changes, self.widths.1) {
             return Ok(());

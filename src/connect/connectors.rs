@@ -291,7 +291,8 @@ pub async fn open_sink(opening: SinkOpening) -> Result<Box<dyn SinkWriter>> {
 /// An option that says what is read or written and is another one in `new`.
 pub fn fixed_option<'a>(spec: &'a ConnectorSpec, new: &'a BTreeMap<String, String>) -> Option<&'a str> {
     let alterable = find(spec).map_or(&[][..], |connector| connector.alterable);
-    let is_free = |name: &str| alterable.iter().any(|free| name == *free || free.ends_with('.') && name.starts_with(free));
+    let is_listed = |name: &str| alterable.iter().any(|free| name == *free || free.ends_with('.') && name.starts_with(free));
+    let is_free = |name: &str| is_listed(name) || name == eddyline_protocol::capture::SNAPSHOT_REQUEST;
     common::changed(&spec.options, new).find(|name| !is_free(name))
 }
 

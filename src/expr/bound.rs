@@ -15,12 +15,14 @@ pub struct RelationSource {
     pub as_of: Option<Expr>,
     /// `FOR SYSTEM_TIME AS OF PROCTIME()` in a view: rows are looked up, and changes are not followed.
     pub is_lookup: bool,
+    /// SKIP LOCKED: it has no rows that others have locked.
+    pub skips_locked: bool,
 }
 
 impl RelationSource {
     /// A relation as it is now. Its key is not declared: DataFusion derives wrong dependencies from it under outer joins and grouping sets.
     pub fn new(relation: ObjectId, schema: SchemaRef) -> Self {
-        RelationSource { relation, schema, as_of: None, is_lookup: false }
+        RelationSource { relation, schema, as_of: None, is_lookup: false, skips_locked: false }
     }
 }
 

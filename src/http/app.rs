@@ -79,7 +79,15 @@ impl App {
     }
 
     /// The whole body, up to the limit.
-    pub(crate) async fn body(&self, request: &HttpRequest, mut payload: web::Payload) -> Result<Body, Failure> {
+    pub(crate) async fn body(&self, request: &HttpRequest, payload: web::Payload) -> Result<Body, Failure> {
+        let is_known = |value: &[u8]| ["identity", "gzip", "deflate"].iter().any(|known| value.eq_ignore_ascii_case(known.as_bytes()));
+        let codings = || request.headers().get_all(actix_web::http::header::CONTENT_ENCODING);
+        if codings().count() > 1 || !codings().all(|value| is_known(value.as_bytes())) {
+            let refusal = Failure::bad_request("the request's Content-Encoding is not supported").with_hint("Use gzip or deflate.");
+            return Err(Failure { status: Some(actix_web::http::StatusCode::UNSUPPORTED_MEDIA_TYPE), ..refusal });
+        }
+        // The limit counts what comes out.
+        let mut payload = actix_web::dev::Decompress::from_headers(payload, request.headers());
         let mut body = BytesMut::new();
         let mut held = self.frontend.budget().account(&user(request)).charge();
         let read = async {

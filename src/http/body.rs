@@ -288,6 +288,7 @@ mod tests {
             subscription: None,
             needs_migration: false,
             time: Default::default(),
+            rules: Default::default(),
         }
     }
 

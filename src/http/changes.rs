@@ -7,8 +7,8 @@ use crate::app::App;
 use crate::failure::Failure;
 use crate::query;
 use crate::rows::find;
-use actix_web::http::header::{ACCEPT, CACHE_CONTROL, ContentEncoding, HeaderName, UPGRADE};
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::http::header::{ACCEPT, CACHE_CONTROL, ContentEncoding, HeaderName, HeaderValue, SEC_WEBSOCKET_VERSION, UPGRADE};
+use actix_web::{HttpRequest, HttpResponse, ResponseError, web};
 use arrow::array::RecordBatch;
 use arrow::temporal_conversions::timestamp_ms_to_datetime;
 use bytes::Bytes;
@@ -52,7 +52,7 @@ pub(crate) async fn get(
     let last = query::take(&mut pairs, "last_event_id")?;
     query::none_left(&pairs)?;
     let last = request.headers().get(LAST_EVENT_ID).and_then(|v| v.to_str().ok()).map(str::to_owned).or(last).filter(|id| !id.is_empty());
-    let relation = find(&app.frontend.catalog(), &path)?;
+    let relation = find(&app.frontend.default_catalog(), &path)?;
     let slot = app.admit().await?;
     let session = app.session(&request, None, vec![])?;
     let (mut from, mut begins_again) = (from(asked.as_deref())?, false);
@@ -72,7 +72,8 @@ pub(crate) async fn get(
         .await?;
     let (sender, receiver) = mpsc::channel(WAITING);
     let task = AbortOnDrop(spawn::task("http changes", events(feed.0, feed.1, sender)));
-    if request.headers().contains_key(UPGRADE) {
+    // Any other upgrade, such as h2c, is an offer that a server may pass over.
+    if request.headers().get_all(UPGRADE).any(|to| to.to_str().is_ok_and(|to| to.to_lowercase().contains("websocket"))) {
         return socket(&request, payload, receiver, task);
     }
     if let Some(accept) = request.headers().get(ACCEPT).and_then(|v| v.to_str().ok())
@@ -221,6 +222,12 @@ fn socket(
     mut events: mpsc::Receiver<Bytes>,
     task: AbortOnDrop,
 ) -> Result<HttpResponse, Failure> {
+    if request.headers().get(SEC_WEBSOCKET_VERSION).is_some_and(|version| version != "13") {
+        let mut refusal = Failure::bad_request("only version 13 of WebSockets is spoken").error_response();
+        *refusal.status_mut() = actix_web::http::StatusCode::UPGRADE_REQUIRED;
+        refusal.headers_mut().insert(SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13"));
+        return Ok(refusal);
+    }
     let (response, mut session, mut said) =
         actix_ws::handle(request, payload).map_err(|e| Failure::bad_request(format!("this is no handshake of a WebSocket: {e}")))?;
     actix_web::rt::spawn(async move {
@@ -236,7 +243,7 @@ fn socket(
                 }
                 said = said.recv() => match said {
                     Some(Ok(actix_ws::Message::Ping(bytes))) if session.pong(&bytes).await.is_ok() => {}
-                    Some(Ok(actix_ws::Message::Pong(_) | actix_ws::Message::Text(_) | actix_ws::Message::Binary(_))) => {}
+                    Some(Ok(actix_ws::Message::Pong(_) | actix_ws::Message::Text(_) | actix_ws::Message::Binary(_) | actix_ws::Message::Continuation(_))) => {}
                     // It leaves, or has left.
                     _ => break,
                 },

@@ -18,7 +18,7 @@ const TICKS: f64 = 100.0;
 /// `GET /metrics`, for Prometheus.
 #[utoipa::path(get, path = "/metrics", operation_id = "getMetrics", summary = "Figures for Prometheus", description = "", responses((status = 200, description = "The text format of Prometheus", body = String, content_type = "text/plain")))]
 pub(crate) async fn metrics(app: web::Data<App>) -> HttpResponse {
-    let catalog = app.frontend.catalog();
+    let catalog = app.frontend.default_catalog();
     let names = catalog.jobs.keys().map(|job| (job.to_string(), name(&catalog, *job))).collect();
     let mut text = with_names(&eddyline_env::metrics::render(), &names);
     let mut families = jobs_of(&catalog);

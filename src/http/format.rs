@@ -40,7 +40,11 @@ impl Format {
     }
 
     fn parse(accept: &str) -> Result<Self, Failure> {
-        for part in accept.split(',') {
+        let weight =
+            |part: &str| part.split(';').find_map(|parameter| parameter.trim().strip_prefix("q=")?.parse::<f32>().ok()).unwrap_or(1.0);
+        let mut parts: Vec<&str> = accept.split(',').filter(|part| weight(part) > 0.0).collect();
+        parts.sort_by(|a, b| weight(b).total_cmp(&weight(a)));
+        for part in parts {
             match part.split(';').next().unwrap_or_default().trim().to_ascii_lowercase().as_str() {
                 "" | "*/*" | "application/*" | "application/json" | "text/html" => return Ok(Format::Json),
                 "application/x-ndjson" | "application/ndjson" | "application/jsonl" => return Ok(Format::Ndjson),
@@ -265,13 +269,13 @@ impl Encoder {
         if let Format::Csv(writer) = format {
             writer.header(schema.fields().iter().map(|f| f.name()), &mut out);
         }
-        let arrow = if format == Format::Arrow { Some(StreamWriter::try_new(vec![], schema)?) } else { None };
+        let arrow = if format == Format::Arrow { Some(StreamWriter::try_new(vec![], &crate::arrow_answer::schema(schema))?) } else { None };
         Ok(Encoder { format, out, arrow, finished: false })
     }
 
     fn write(&mut self, batch: &RecordBatch) -> Result<(), Error> {
         match (self.format, &mut self.arrow) {
-            (_, Some(writer)) => writer.write(batch)?,
+            (_, Some(writer)) => writer.write(&crate::arrow_answer::batch(batch)?)?,
             (Format::Csv(writer), None) => writer.rows(batch, &mut self.out),
             (_, None) => {
                 let rows = JsonRows::new(batch);
@@ -312,6 +316,8 @@ mod tests {
             ("image/png, text/csv;q=0.5", Format::Csv(CsvWriter::default())),
             ("text/csv; escape_formulas=true", Format::Csv(CsvWriter { escapes_formulas: true, ..CsvWriter::default() })),
             ("application/x-ndjson", Format::Ndjson),
+            ("text/csv;q=0, application/json", Format::Json),
+            ("text/csv;q=0.1, application/x-ndjson", Format::Ndjson),
             ("application/vnd.apache.arrow.stream, */*", Format::Arrow),
         ] {
             assert_eq!(Format::parse(accept).unwrap(), format, "{accept}");

@@ -25,7 +25,7 @@ pub(crate) async fn post(
     let key = key(&request)?;
     let kind = request.headers().get(CONTENT_TYPE).and_then(|v| v.to_str().ok()).unwrap_or("application/json");
     let kind = kind.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
-    let relation = find(&app.frontend.catalog(), &path)?;
+    let relation = find(&app.frontend.default_catalog(), &path)?;
     if relation.kind != RelationKind::Table {
         let error = Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" is a {}, not a table", relation.name, relation.kind.name()));
         return Err(error.into());

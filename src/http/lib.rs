@@ -5,6 +5,7 @@
 //! This crate knows nothing of engines: everything goes through a session, as over the Postgres wire. It is the sole home of actix-web.
 
 mod app;
+mod arrow_answer;
 mod arrow_schema;
 mod arrow_stream;
 mod body;

@@ -10,6 +10,12 @@ use std::borrow::Cow;
 
 /// Name and value pairs of the query string, decoded, in order.
 pub(crate) fn pairs(query: &str) -> Result<Vec<(String, String)>, Failure> {
+    // The decoder would replace what is no UTF-8.
+    let byte = |part: &str| part.get(..2).and_then(|digits| u8::from_str_radix(digits, 16).ok());
+    let decoded = query.split('%').skip(1).flat_map(|part| byte(part).into_iter().chain(part.bytes().skip(2)));
+    if String::from_utf8(decoded.collect()).is_err() {
+        return Err(Failure::bad_request("the query string is not UTF-8"));
+    }
     web::Query::<Vec<(String, String)>>::from_query(query)
         .map(web::Query::into_inner)
         .map_err(|e| Failure::bad_request(format!("the query string cannot be read: {e}")))

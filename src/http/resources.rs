@@ -129,7 +129,7 @@ fn describe(app: &App, catalog: &Catalog, relation: &Relation) -> Description {
 #[utoipa::path(get, path = "/v1/{views|tables|sources|sinks}", operation_id = "list*s", summary = "Every *", description = "", responses((status = 200, description = "By the name of the path", body = HashMap<String, Vec<Description>>)))]
 pub(crate) async fn list(path: web::Path<String>, app: web::Data<App>) -> Result<HttpResponse, Failure> {
     let family = Family::parse(&path)?;
-    let catalog = app.frontend.catalog();
+    let catalog = app.frontend.default_catalog();
     let all: Vec<Description> = catalog.relations.values().filter(|r| family.holds(r.kind)).map(|r| describe(&app, &catalog, r)).collect();
     Ok(HttpResponse::Ok().json(json!({ path.as_str(): all })))
 }
@@ -153,7 +153,7 @@ fn find_in(catalog: &Catalog, family: Family, name: &str) -> Result<std::sync::A
 /// `GET /v1/{family}/{name}`
 #[utoipa::path(get, path = "/v1/{views|tables|sources|sinks}/{name}", operation_id = "get*", summary = "Describe a *", description = "", responses((status = 200, description = "What it is and how far", body = Description)))]
 pub(crate) async fn get(path: web::Path<(String, String)>, app: web::Data<App>) -> Result<HttpResponse, Failure> {
-    let catalog = app.frontend.catalog();
+    let catalog = app.frontend.default_catalog();
     let family = Family::parse(&path.0)?;
     let relation = match find_any(&catalog, &path.1) {
         Some(relation) if family.holds(relation.kind) => relation.clone(),
@@ -169,7 +169,13 @@ pub(crate) async fn delete(request: HttpRequest, path: web::Path<(String, String
     let mut parameters = query::pairs(request.query_string())?;
     let cascade = query::take_flag(&mut parameters, "cascade")?;
     query::none_left(&parameters)?;
-    let relation = find_in(&app.frontend.catalog(), family, &path.1)?;
+    let relation = find_in(&app.frontend.default_catalog(), family, &path.1)?;
+    // A definition has no `ETag`, so only `*` matches one that exists.
+    let is_any = |header| request.headers().get(header).map(|tags| tags == "*");
+    if is_any(actix_web::http::header::IF_MATCH) == Some(false) || is_any(actix_web::http::header::IF_NONE_MATCH) == Some(true) {
+        let refusal = Failure::bad_request("the request's precondition does not hold");
+        return Err(Failure { status: Some(actix_web::http::StatusCode::PRECONDITION_FAILED), ..refusal });
+    }
     let name = RelationName::parse(&path.1).quoted();
     let sql = format!("DROP {} {name}{}", relation.kind.name().to_uppercase(), if cascade { " CASCADE" } else { "" });
     execute(&app, &request, sql, 0, vec![]).await?;
@@ -326,7 +332,7 @@ pub(crate) async fn create(
     let in_background = family == Family::Views && prefer::has(&request, prefer::ASYNC);
     let settings = if in_background { vec![("background_ddl".to_owned(), "on".to_owned())] } else { vec![] };
     execute(&app, &request, sql, begins, settings).await?;
-    let catalog = app.frontend.catalog();
+    let catalog = app.frontend.default_catalog();
     let location = format!("/v1/{path}/{}", creation.name);
     let mut response = if in_background { HttpResponse::Accepted() } else { HttpResponse::Created() };
     response.insert_header(("location", location));

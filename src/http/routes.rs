@@ -2,10 +2,10 @@
 
 use crate::failure::Failure;
 use crate::{changes, description, figures, ingest, resources, rows, sql, status, webhooks};
-use actix_web::body::MessageBody;
+use actix_web::body::{BodySize, BoxBody, MessageBody};
 use actix_web::dev::{ServiceRequest, ServiceResponse};
-use actix_web::http::header::{ALLOW, HeaderValue};
-use actix_web::http::{Method, StatusCode};
+use actix_web::http::header::{ALLOW, HeaderValue, UPGRADE, VARY};
+use actix_web::http::{ConnectionType, Method, StatusCode, Version};
 use actix_web::middleware::Next;
 use actix_web::{FromRequest, Handler, HttpRequest, HttpResponse, Resource, Responder, ResponseError, Route, web};
 use eddyline_env::clock;
@@ -82,6 +82,27 @@ fn others(allowed: &'static str) -> Route {
 /// No such path.
 pub(crate) async fn unknown(request: HttpRequest) -> Result<HttpResponse, Failure> {
     Err(Failure::not_found(format!("there is nothing at {}; see /openapi.json", request.path())))
+}
+
+/// What HTTP says of every answer: HEAD ends after the headers, HTTP/1.0 has no chunks, and a cache must know that answers may be compressed.
+pub(crate) async fn frame(
+    request: ServiceRequest,
+    next: Next<impl MessageBody + 'static>,
+) -> Result<ServiceResponse<BoxBody>, actix_web::Error> {
+    // Nor does the library write chunks in answer to a WebSocket's request.
+    let is_socket = request.headers().get(UPGRADE).is_some_and(|to| to.as_bytes().eq_ignore_ascii_case(b"websocket"));
+    let (is_head, has_no_chunks) = (request.method() == Method::HEAD, request.version() < Version::HTTP_11 || is_socket);
+    Ok(next.call(request).await?.map_body(|head, body| {
+        if !head.headers().get_all(VARY).any(|value| value.as_bytes().eq_ignore_ascii_case(b"accept-encoding")) {
+            head.headers_mut().append(VARY, HeaderValue::from_static("accept-encoding"));
+        }
+        let is_streamed = body.size() == BodySize::Stream;
+        if is_streamed && has_no_chunks && head.status != StatusCode::SWITCHING_PROTOCOLS {
+            head.no_chunking(true);
+            head.set_connection_type(ConnectionType::Close);
+        }
+        if is_streamed && is_head { actix_web::body::None::new().boxed() } else { body.boxed() }
+    }))
 }
 
 /// Counts and times requests by the pattern of their path: the labels are bounded.

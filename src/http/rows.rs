@@ -49,7 +49,7 @@ pub(crate) fn find(catalog: &Catalog, name: &str) -> Result<Arc<Relation>, Failu
 pub(crate) async fn get(request: HttpRequest, path: web::Path<String>, app: web::Data<App>) -> Result<HttpResponse, Failure> {
     let format = Format::of(&request)?;
     let name = RelationName::parse(&path);
-    let relation = find(&app.frontend.catalog(), &path)?;
+    let relation = find(&app.frontend.default_catalog(), &path)?;
     let versions = Versions::of(&app, &relation);
     if let Some(answer) = versions.known(&app, &request, &relation).await? {
         return Ok(answer);
@@ -128,7 +128,7 @@ pub(crate) async fn lookup(
     app: web::Data<App>,
 ) -> Result<HttpResponse, Failure> {
     let asked: LookupRequest = query::body(&app.body(&request, payload).await?)?;
-    let relation = find(&app.frontend.catalog(), &path)?;
+    let relation = find(&app.frontend.default_catalog(), &path)?;
     if has_lookup(&relation) {
         return find_all(&app, &request, relation, asked).await;
     }
@@ -398,6 +398,7 @@ pub(crate) mod tests {
             subscription: None,
             needs_migration: false,
             time: Default::default(),
+            rules: Default::default(),
         }
     }
 

@@ -103,6 +103,7 @@ fn listen(listener: TcpListener, frontend: Frontend, options: Options) -> std::i
             .wrap(middleware::from_fn(users::guard))
             .wrap(middleware::from_fn(origin::guard))
             .wrap(middleware::Compress::default())
+            .wrap(middleware::from_fn(routes::frame))
             .wrap(middleware::from_fn(routes::observe))
             .wrap(origin::headers())
             .configure(routes::configure)

@@ -21,7 +21,7 @@ pub(crate) async fn healthz() -> HttpResponse {
 /// `GET /readyz`: statements can be run, and every job that should run does; if not, 503 and the reason.
 #[utoipa::path(get, path = "/readyz", operation_id = "isReady", summary = "Statements can be run, and all jobs run; 503 with the reason if not", description = "", responses((status = 200, description = "Ready", body = Object), (status = 503, description = "Not ready", body = Object)))]
 pub(crate) async fn readyz(request: HttpRequest, app: web::Data<App>) -> HttpResponse {
-    let (catalog, frontiers) = (app.frontend.catalog(), app.frontend.frontiers());
+    let (catalog, frontiers) = (app.frontend.default_catalog(), app.frontend.frontiers());
     let name = |id: eddyline_types::JobId| catalog.relations.get(&id.into()).map_or_else(|| id.to_string(), |r| r.name.clone());
     let mut waiting: Vec<String> = vec![];
     let mut quarantined: Vec<String> = vec![];
@@ -134,7 +134,7 @@ pub(crate) async fn errors(request: HttpRequest, app: web::Data<App>) -> Result<
     let job = match query::take(&mut parameters, "job")? {
         Some(text) if text.parse::<u32>().is_ok() => Some(text),
         // By its name.
-        Some(name) => Some(find(&app.frontend.catalog(), &name)?.id.to_string()),
+        Some(name) => Some(find(&app.frontend.default_catalog(), &name)?.id.to_string()),
         None => None,
     };
     query::none_left(&parameters)?;
@@ -145,7 +145,7 @@ pub(crate) async fn errors(request: HttpRequest, app: web::Data<App>) -> Result<
 /// `GET /v1/graph`: relations and what they read, jobs and their fragments.
 #[utoipa::path(get, path = "/v1/graph", operation_id = "getGraph", summary = "Relations and what they read; fragments and edges of jobs", description = "", responses((status = 200, description = "The graph", body = Object)))]
 pub(crate) async fn graph(app: web::Data<App>) -> HttpResponse {
-    let catalog = app.frontend.catalog();
+    let catalog = app.frontend.default_catalog();
     let relations: Vec<Value> = catalog
         .relations
         .values()

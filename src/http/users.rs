@@ -46,7 +46,7 @@ pub(crate) async fn guard(
 
 /// The owner of a table that takes signed webhooks: who sends them proves himself with each, and has no password.
 fn signed(app: &App, path: &str) -> Option<String> {
-    let table = find(&app.frontend.catalog(), path.strip_prefix("/v1/webhooks/")?).ok()?;
+    let table = find(&app.frontend.default_catalog(), path.strip_prefix("/v1/webhooks/")?).ok()?;
     let has_secret = table.spec.as_ref().is_some_and(eddyline_connect::is_signed_webhook);
     has_secret.then(|| table.owner.clone())
 }

@@ -16,7 +16,7 @@ pub(crate) async fn post(
     payload: web::Payload,
     app: web::Data<App>,
 ) -> Result<HttpResponse, Failure> {
-    let relation = find(&app.frontend.catalog(), &path)?;
+    let relation = find(&app.frontend.default_catalog(), &path)?;
     let spec = relation.spec.as_ref().filter(|s| s.is_pushed()).ok_or_else(|| {
         Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" takes no webhooks", relation.name))
             .with_hint("Create it as a table WITH (connector = 'webhook').")
@@ -27,7 +27,7 @@ pub(crate) async fn post(
     }
     let spec = app.frontend.with_secrets(spec)?;
     let body = app.body(&request, payload).await?;
-    let defaults = eddyline_session::column_defaults(&app.frontend.catalog(), &spec.columns);
+    let defaults = eddyline_session::column_defaults(&app.frontend.default_catalog(), &spec.columns);
     let rows = eddyline_connect::webhook_rows(&spec, &defaults, |name| request.headers().get(name)?.to_str().ok(), &body)
         .map_err(|e| Failure { status: (e.sqlstate().0 == "28000").then_some(actix_web::http::StatusCode::UNAUTHORIZED), ..e.into() })?;
     if rows.num_rows() == 0 {

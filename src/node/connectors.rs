@@ -19,7 +19,7 @@ pub(super) fn open_source(vault: &Arc<Vault>, meta: &Meta, config: &Config, fron
     let (vault, meta) = (vault.clone(), meta.clone());
     let (spool_dir, limit) = (config.data_dir.clone(), config.memory_limit_bytes);
     Arc::new(move |opening: SourceOpening| {
-        let spec = vault.reveal(&opening.spec, &meta.catalog().secrets);
+        let spec = vault.reveal(&opening.spec, &meta.catalog().secrets_of(opening.relation));
         let defaults = column_defaults(&meta.catalog(), &opening.spec.columns);
         let capture = opening.spec.is_capture().then(|| CaptureContext {
             source: opening.relation,
@@ -41,7 +41,7 @@ pub(super) fn open_source(vault: &Arc<Vault>, meta: &Meta, config: &Config, fron
 pub(super) fn open_sink(vault: &Arc<Vault>, meta: &Meta, frontend: watch::Receiver<Option<Frontend>>) -> OpenSink {
     let (vault, meta) = (vault.clone(), meta.clone());
     Arc::new(move |opening: SinkOpening| {
-        let spec = vault.reveal(&opening.spec, &meta.catalog().secrets);
+        let spec = vault.reveal(&opening.spec, &meta.catalog().secrets_of(opening.relation));
         let mut frontend = frontend.clone();
         Box::pin(async move {
             if opening.spec.target_table().is_some() {

@@ -7,7 +7,7 @@ use super::services::NOT_HERE;
 use arrow::array::BinaryArray;
 use eddyline_actors::Worker;
 use eddyline_env::spawn;
-use eddyline_protocol::control::{DmlChanges, DmlSink, Written};
+use eddyline_protocol::control::{DmlChanges, DmlSink, LockTarget, Written};
 use eddyline_protocol::{chunk_bytes, codec};
 use eddyline_raft_meta::Meta;
 use eddyline_rpc::{Receiving, Sending, Stream};
@@ -52,6 +52,17 @@ pub enum Request {
     Write {
         /// Other locks of the same session under which it is written.
         others: Vec<u64>,
+    },
+    /// Answered by [`Locked`]. Needs codec version 15.
+    LockNames {
+        /// The table that they belong to.
+        table: ObjectId,
+        /// See [`LockTarget::Shared`].
+        names: Vec<Vec<u8>>,
+        /// The mode.
+        is_exclusive: bool,
+        /// As long as it takes, or only if all are free.
+        waits: bool,
     },
 }
 
@@ -101,32 +112,38 @@ impl LockService {
 
     async fn answer(self: &Arc<Self>, owner: Owner, slot: &Slot, sending: &Sending<'_>, receiving: &mut Receiving<'_>) -> Result<()> {
         while let Some(message) = receiving.next_long().await? {
-            match codec::decode(&message)? {
-                Request::Lock { table, keys, waits } => {
-                    if !self.worker.has_queues(&[table]) {
-                        return Err(Error::new(ErrorKind::Unavailable, NOT_HERE, "the table is on another node"));
-                    }
-                    let mut held = slot.lock().take().ok_or_else(lost)?;
-                    let keys = keys.map(BinaryArray::from_iter_values);
-                    let mut is_locked = held.try_lock(table, keys.as_ref());
-                    if !is_locked && waits {
-                        tokio::select! {
-                            locked = held.lock(table, keys.as_ref()) => drop(locked?),
-                            // The session asks nothing while it waits: it has given up.
-                            _ = receiving.next_long() => return Ok(()),
-                        }
-                        is_locked = true;
-                    }
-                    *slot.lock() = Some(held);
-                    let answer = Locked { is_locked, version: *self.store.versions().borrow() };
-                    sending.send_long(&[&codec::encode(&answer)?], ANSWER_WAIT).await?;
-                }
+            let (table, keys, is_exclusive, waits) = match codec::decode(&message)? {
+                Request::Lock { table, keys, waits } => (table, keys, None, waits),
+                Request::LockNames { table, names, is_exclusive, waits } => (table, Some(names), Some(is_exclusive), waits),
                 Request::Write { others } => {
                     let changes = receiving.next_long().await?.ok_or_else(|| Error::internal("a write without changes"))?;
                     let written = self.write(owner, slot, &others, chunk_bytes::decode_changes(&changes)?).await;
                     sending.send_long(&[&codec::encode(&written)?], ANSWER_WAIT).await?;
+                    continue;
                 }
+            };
+            if !self.worker.has_queues(&[table]) {
+                return Err(Error::new(ErrorKind::Unavailable, NOT_HERE, "the table is on another node"));
             }
+            let mut held = slot.lock().take().ok_or_else(lost)?;
+            let keys = keys.map(BinaryArray::from_iter_values);
+            let target = match (&keys, is_exclusive) {
+                (Some(names), Some(true)) => LockTarget::Exclusive(names),
+                (Some(names), Some(false)) => LockTarget::Shared(names),
+                (keys, _) => LockTarget::Rows(keys.as_ref()),
+            };
+            let mut is_locked = held.try_lock(table, target);
+            if !is_locked && waits {
+                tokio::select! {
+                    locked = held.lock(table, target) => drop(locked?),
+                    // The session asks nothing while it waits: it has given up.
+                    _ = receiving.next_long() => return Ok(()),
+                }
+                is_locked = true;
+            }
+            *slot.lock() = Some(held);
+            let answer = Locked { is_locked, version: *self.store.versions().borrow() };
+            sending.send_long(&[&codec::encode(&answer)?], ANSWER_WAIT).await?;
         }
         Ok(())
     }

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use eddyline_actors::Directory;
 use eddyline_env::clock;
-use eddyline_protocol::control::{DmlChanges, DmlSink, Keeper, Written};
+use eddyline_protocol::control::{DmlChanges, DmlSink, Keeper, LockTarget, Written};
 use eddyline_protocol::{chunk_bytes, codec};
 use eddyline_raft_meta::Meta;
 use eddyline_rpc::Stream;
@@ -197,10 +197,16 @@ impl Keeper for Locks {
         self.stream.as_ref().map(|_| self.opening.number)
     }
 
-    async fn lock(&mut self, table: ObjectId, keys: Option<&BinaryArray>, waits: bool) -> Result<bool> {
+    async fn lock(&mut self, table: ObjectId, target: LockTarget<'_>, waits: bool) -> Result<bool> {
         let job = JobId::from(table);
-        let keys = keys.map(|keys| keys.iter().flatten().map(<[u8]>::to_vec).collect());
-        let request = codec::encode(&Request::Lock { table, keys, waits })?;
+        let listed = |keys: &BinaryArray| keys.iter().flatten().map(<[u8]>::to_vec).collect();
+        let request = codec::encode(&match target {
+            LockTarget::Rows(keys) => Request::Lock { table, keys: keys.map(listed), waits },
+            // A node of an earlier release knows no names: all rows stand for them.
+            _ if !self.queues.inner.meta.is_upgraded() => Request::Lock { table, keys: None, waits },
+            LockTarget::Shared(names) => Request::LockNames { table, names: listed(names), is_exclusive: false, waits },
+            LockTarget::Exclusive(names) => Request::LockNames { table, names: listed(names), is_exclusive: true, waits },
+        })?;
         let patience = Patience::new();
         let locked: Locked = loop {
             let is_first = self.stream.is_none();

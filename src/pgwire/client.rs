@@ -1,12 +1,13 @@
 //! The seam to the session crate: what a connection needs of a session, so that it can be tested without an engine.
 
+use crate::encode::Presentation;
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::datatypes::{DataType, SchemaRef};
 use eddyline_session::scram::Exchange;
 use eddyline_session::tls::ServerTls;
 use eddyline_session::{
-    Account, Budget, CancelKey, CopyIn, Frontend, Outcome, Prepared, Protocol, Session, SessionOptions, Statement, TimeLimit,
-    TransactionStatus, Turn,
+    Account, Budget, CancelKey, CopyIn, Frontend, Inbox, Outcome, Prepared, Protocol, RowStream, Session, SessionOptions, Statement,
+    TimeLimit, TransactionStatus, Turn,
 };
 use eddyline_types::{Error, Result, SqlState};
 use std::future::Future;
@@ -93,6 +94,22 @@ pub trait Client: Send + 'static {
     fn execute(&mut self, prepared: &Self::Prepared, parameters: &[ArrayRef]) -> impl Future<Output = Result<Outcome>> + Send;
     /// Columns of a cursor that DECLARE opened.
     fn cursor_schema(&self, name: &str) -> Option<SchemaRef>;
+    /// The cursor that a statement names.
+    fn cursor_of(_: &Self::Statement) -> Option<&str> {
+        None
+    }
+    /// Makes a cursor of the rest of a portal's rows.
+    fn adopt_cursor(&mut self, _name: &str, _schema: &SchemaRef, _rows: RowStream) {}
+    /// Closes a cursor, if there is one.
+    fn close_cursor(&mut self, _name: &str) {}
+    /// What reaches it from outside.
+    fn inbox(&self) -> Arc<Inbox> {
+        Arc::default()
+    }
+    /// How the client wants its text.
+    fn presentation(&self) -> Presentation {
+        Presentation::default()
+    }
     /// Keeps EXECUTE and DEALLOCATE informed of what is prepared here.
     fn note_wire_statement(&mut self, name: &str, prepared: Option<Arc<Self::Prepared>>);
     /// What DEALLOCATE has dropped of them.
@@ -207,6 +224,27 @@ impl Client for Session {
         Session::cursor_schema(self, name)
     }
 
+    fn cursor_of(statement: &Statement) -> Option<&str> {
+        statement.cursor()
+    }
+
+    fn adopt_cursor(&mut self, name: &str, schema: &SchemaRef, rows: RowStream) {
+        Session::adopt_cursor(self, name, schema, rows);
+    }
+
+    fn close_cursor(&mut self, name: &str) {
+        Session::close_cursor(self, name);
+    }
+
+    fn inbox(&self) -> Arc<Inbox> {
+        Session::inbox(self)
+    }
+
+    fn presentation(&self) -> Presentation {
+        let (encoding, style) = self.text_settings();
+        Presentation { encoding, style }
+    }
+
     fn note_wire_statement(&mut self, name: &str, prepared: Option<Arc<Prepared>>) {
         Session::note_wire_statement(self, name, prepared);
     }
@@ -216,7 +254,7 @@ impl Client for Session {
     }
 
     fn copy_columns(&self, copy: &CopyIn) -> Result<Vec<(String, DataType)>> {
-        let catalog = self.frontend().catalog();
+        let catalog = self.catalog();
         let dropped = || Error::user(SqlState::UNDEFINED_TABLE, "the table was dropped meanwhile");
         let relation = catalog.relations.get(&copy.relation).ok_or_else(dropped)?;
         copy.columns.iter().map(|c| relation.columns.get(*c).map(|c| (c.name.clone(), c.data_type.clone())).ok_or_else(dropped)).collect()

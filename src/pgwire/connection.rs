@@ -10,12 +10,11 @@ use crate::extended::Extended;
 use crate::message::{self, Message, Startup};
 use crate::reply::Replies;
 use crate::wire::{End, Rows, Wire};
-use arrow::datatypes::SchemaRef;
 use bytes::Bytes;
 use eddyline_env::{clock, spawn};
 use eddyline_session::scram::Exchange;
 use eddyline_session::tls::Identity;
-use eddyline_session::{CancelKey, Charge, CopyIn, Outcome, Protocol, SessionOptions, Tag};
+use eddyline_session::{CancelKey, Charge, CopyIn, Outcome, Protocol, SessionOptions, Tag, TransactionStatus};
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
 use futures::FutureExt;
 use socket2::{SockRef, TcpKeepalive};
@@ -75,6 +74,7 @@ async fn run<E: Engine>(wire: &mut Wire, peer: SocketAddr, engine: E) -> Result<
         Startup::Session { minor, parameters } => (minor, parameters),
         Startup::Cancel { process_id, secret } => {
             engine.cancel(CancelKey { process_id, secret });
+            wire.close().await;
             return Ok(());
         }
         Startup::Encryption { .. } => return Ok(()),
@@ -94,7 +94,9 @@ async fn run<E: Engine>(wire: &mut Wire, peer: SocketAddr, engine: E) -> Result<
     }
     let client = engine.open(options).map_err(End::Fatal)?;
     wire.admit(&client.account());
-    let mut connection = Connection { wire, client, extended: Extended::default(), skipping: false, pause: Duration::ZERO };
+    wire.inbox = client.inbox();
+    let mut connection =
+        Connection { wire, client, extended: Extended::default(), skipping: false, is_in_pipeline: false, pause: Duration::ZERO };
     connection.wire.replies.authentication_ok();
     connection.report_variables();
     let key = connection.client.cancel_key();
@@ -224,6 +226,8 @@ pub(crate) struct Connection<'a, C: Client> {
     pub extended: Extended<C>,
     /// After an error in the extended protocol, up to Sync.
     skipping: bool,
+    /// An implicit transaction is open until the next Sync or the end of the text.
+    is_in_pipeline: bool,
     /// How long the client has to wait before its next message is read.
     pause: Duration,
 }
@@ -236,8 +240,7 @@ impl<C: Client> Connection<'_, C> {
                 // A body that cannot be read is an error of its statement, in the protocol that is spoken.
                 Err((b'Q', e)) => {
                     self.fail(&e);
-                    self.skipping = false;
-                    self.ready();
+                    self.finish().await?;
                     continue;
                 }
                 Err((_, e)) => {
@@ -252,9 +255,10 @@ impl<C: Client> Connection<'_, C> {
             }
             // Sessions contain their own panics; this one is for what is made of their results.
             let is_query = matches!(message, Message::Query(_));
+            self.wire.is_idle = false;
             match AssertUnwindSafe(self.message(message)).catch_unwind().await {
                 Ok(done) => done?,
-                Err(panic) => self.panicked(panic, is_query),
+                Err(panic) => self.panicked(panic, is_query).await?,
             }
             self.wire.flush_if_full().await?;
             if self.pause >= LEAST_PAUSE {
@@ -266,24 +270,20 @@ impl<C: Client> Connection<'_, C> {
 
     async fn message(&mut self, message: Message) -> Result<(), End> {
         match message {
-            Message::Sync => {
-                self.skipping = false;
-                self.extended.end_of_pipeline(self.client.transaction_status());
-                self.report_variables();
-                self.ready();
-            }
+            Message::Sync => self.finish().await?,
             Message::Query(sql) => {
-                self.skipping = false;
                 Box::pin(self.simple(&sql)).await?;
-                self.report_variables();
-                self.ready();
+                self.finish().await?;
             }
             // What a client had sent of a COPY that has failed meanwhile: there may be gigabytes of it.
             Message::CopyData(bytes) => self.pause += UNWANTED_MEGABYTE.mul_f64(bytes.len() as f64 / f64::from(1 << 20)),
             _ if self.skipping => {}
             Message::Flush => self.wire.flush().await?,
             Message::CopyDone | Message::CopyFail(_) => {}
-            Message::Unsupported(b'F') => self.failed(Error::unsupported("fastpath function calls are not supported")),
+            Message::Unsupported(b'F') => {
+                self.fail(&Error::unsupported("fastpath function calls are not supported"));
+                self.finish().await?;
+            }
             Message::Terminate | Message::Proof(_) | Message::Unsupported(_) => {
                 return Err(End::Fatal(message::violation("unexpected message")));
             }
@@ -300,6 +300,10 @@ impl<C: Client> Connection<'_, C> {
                 self.note(result);
             }
             Message::Execute { portal, max_rows } => {
+                // A statement that is alone before its Sync commits by itself, at less cost.
+                if !self.wire.is_before_sync() {
+                    self.begin_pipeline();
+                }
                 let result = self.execute(&portal, max_rows).await?;
                 self.note(result);
             }
@@ -308,16 +312,37 @@ impl<C: Client> Connection<'_, C> {
         Ok(())
     }
 
+    fn begin_pipeline(&mut self) {
+        self.client.begin_text();
+        self.is_in_pipeline = true;
+    }
+
+    /// At Sync, and after a text: commits the implicit transaction, and says that the server is ready.
+    async fn finish(&mut self) -> Result<(), End> {
+        self.skipping = false;
+        self.extended.end_of_pipeline(self.client.transaction_status());
+        if std::mem::take(&mut self.is_in_pipeline)
+            && let Err(e) = self.wire.watch(Box::pin(self.client.end_text())).await?
+        {
+            self.fail(&e);
+        }
+        self.report_variables();
+        self.wire.is_idle = self.client.transaction_status() == TransactionStatus::Idle;
+        self.wire.read_inbox()?;
+        self.ready();
+        Ok(())
+    }
+
     /// A bug while a result was sent: an error in the protocol that is spoken.
-    fn panicked(&mut self, panic: Box<dyn Any + Send>, is_query: bool) {
+    async fn panicked(&mut self, panic: Box<dyn Any + Send>, is_query: bool) -> Result<(), End> {
         self.wire.replies.drop_partial();
         let error = Error::from_panic(panic).with_hint("This is a bug. Please report it with the statement and the server's log.");
         if is_query {
             self.fail(&error);
-            self.ready();
-        } else {
-            self.failed(error);
+            return self.finish().await;
         }
+        self.failed(error);
+        Ok(())
     }
 
     fn note(&mut self, result: Result<()>) {
@@ -349,6 +374,7 @@ impl<C: Client> Connection<'_, C> {
     }
 
     fn report_variables(&mut self) {
+        self.wire.replies.shown = self.client.presentation();
         for (name, value) in self.client.reported_variables() {
             self.wire.replies.parameter_status(name, &value);
         }
@@ -369,10 +395,11 @@ impl<C: Client> Connection<'_, C> {
             self.wire.replies.bare(b'I');
         }
         let are_one = statements.len() > 1;
-        if are_one {
-            self.client.begin_text();
-        }
         for statement in statements {
+            // After a COMMIT in the text the next transaction begins.
+            if are_one {
+                self.begin_pipeline();
+            }
             match self.simple_statement(&statement).await? {
                 Ok(()) => {}
                 Err(e) => {
@@ -382,13 +409,13 @@ impl<C: Client> Connection<'_, C> {
             }
             self.report_variables();
         }
-        if are_one && let Err(e) = self.wire.watch(self.client.end_text()).await? {
-            self.fail(&e);
-        }
         Ok(())
     }
 
     async fn simple_statement(&mut self, statement: &C::Statement) -> Result<Result<()>, End> {
+        if let Err(e) = self.share_portal(statement).await? {
+            return Ok(Err(e));
+        }
         let prepared = match self.wire.watch(self.client.prepare(statement, &[])).await? {
             Ok(prepared) => prepared,
             Err(e) => return Ok(Err(e)),
@@ -418,6 +445,7 @@ impl<C: Client> Connection<'_, C> {
 
     /// Sends the notices of a statement, and carries out a COPY. What is left to be sent as rows comes back.
     pub async fn special(&mut self, outcome: Outcome) -> Result<Result<Option<Outcome>>, End> {
+        self.wire.replies.shown = self.client.presentation();
         outcome.notices.iter().for_each(|n| self.wire.replies.notice(n));
         let copied = if let Some(copy) = &outcome.copy_in {
             Box::pin(self.copy_in(copy)).await?.map(|rows| Tag::Affected("COPY", rows).text(rows))
@@ -451,7 +479,8 @@ impl<C: Client> Connection<'_, C> {
             Ok(received) => received,
             Err(e) => return Ok(Err(e)),
         };
-        let rows = match spawn::heavy(false, move || copy::read(&copy.options, &columns, &data.whole())) {
+        let encoding = self.wire.replies.shown.encoding;
+        let rows = match spawn::heavy(false, move || copy::read(&copy.options, encoding, &columns, &data.whole())) {
             Ok(rows) => rows,
             Err(e) => return Ok(Err(e)),
         };
@@ -491,6 +520,9 @@ impl<C: Client> Connection<'_, C> {
         for name in self.client.take_deallocated() {
             self.extended.close_statement(&name);
         }
+        if matches!(tag, Tag::Plain(command) if command == "COMMIT" || command == "ROLLBACK") {
+            self.extended.end_of_pipeline(self.client.transaction_status());
+        }
         match tag {
             Tag::Empty => self.wire.replies.bare(b'I'),
             tag => self.wire.replies.command_complete(&tag.text(sent)),
@@ -521,11 +553,6 @@ impl Copied {
     fn whole(mut self) -> Vec<u8> {
         if self.blocks.len() == 1 { self.blocks.remove(0) } else { self.blocks.concat() }
     }
-}
-
-/// Whether two results look the same to a client that was told the first.
-pub(crate) fn same_columns(told: &SchemaRef, got: &SchemaRef) -> bool {
-    told.fields().len() == got.fields().len() && told.fields().iter().zip(got.fields()).all(|(a, b)| a.data_type() == b.data_type())
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use arrow::array::{Array, ArrayRef, RecordBatch, RecordBatchOptions};
 use arrow::compute::concat_batches;
 use arrow::datatypes::{DataType, Field, Schema};
 use eddyline_session::CopyOptions;
+use eddyline_types::client_encoding::ClientEncoding;
 use eddyline_types::value_parse::parse_column;
 use eddyline_types::value_text::TextColumn;
 use eddyline_types::{Error, Result, SqlState};
@@ -20,15 +21,17 @@ fn bad(message: impl Into<String>) -> Error {
 }
 
 /// Reads all rows of a COPY. `columns`: name and type of what is sent.
-pub(crate) fn read(format: &CopyOptions, columns: &[(String, DataType)], data: &[u8]) -> Result<RecordBatch> {
+pub(crate) fn read(format: &CopyOptions, client: ClientEncoding, columns: &[(String, DataType)], data: &[u8]) -> Result<RecordBatch> {
     if format.binary {
-        return crate::copy_binary::read(columns, data);
+        return crate::copy_binary::read(columns, client, data);
     }
-    let text = std::str::from_utf8(data).map_err(|e| {
-        Error::user(SqlState("22021"), format!("invalid byte sequence for encoding \"UTF8\": 0x{:02x}", data[e.valid_up_to()]))
-    })?;
+    let text = format.encoding.unwrap_or(client).decode(data)?;
     let schema = Arc::new(Schema::new(columns.iter().map(|(n, t)| Field::new(n, t.clone(), true)).collect::<Vec<_>>()));
-    let mut records = Records { format, rest: text, line: 0 };
+    let names: Vec<&str> = columns.iter().map(|(name, _)| name.as_str()).collect();
+    let forced = format.force_null.among(&names)?.into_iter().zip(format.force_not_null.among(&names)?).collect();
+    // A file with old Macintosh line ends has no other.
+    let newline = if text.contains('\n') || !text.contains('\r') { '\n' } else { '\r' };
+    let mut records = Records { format, forced, newline, rest: &text, line: 0 };
     if format.header {
         let names = records.next_record()?.unwrap_or_default();
         if format.header_match {
@@ -110,6 +113,9 @@ impl<'a> Block<'a> {
 /// Splits text into records and fields.
 struct Records<'a, 'f> {
     format: &'f CopyOptions,
+    /// FORCE_NULL and FORCE_NOT_NULL of each column.
+    forced: Vec<(bool, bool)>,
+    newline: char,
     rest: &'a str,
     /// Lines taken so far.
     line: usize,
@@ -123,10 +129,11 @@ impl<'a> Records<'a, '_> {
         if self.format.csv { self.csv_record() } else { self.text_record() }
     }
 
-    /// Takes one line, without its end.
+    /// Takes one line, without its end. A line end behind a backslash is data.
     fn line(&mut self) -> &'a str {
         let rest = self.rest;
-        let end = rest.find('\n').unwrap_or(rest.len());
+        let is_end = |at: &usize| rest[..*at].bytes().rev().take_while(|byte| *byte == b'\\').count() % 2 == 0;
+        let end = rest.match_indices(self.newline).map(|(at, _)| at).find(is_end).unwrap_or(rest.len());
         self.rest = rest.get(end + 1..).unwrap_or("");
         self.line += 1;
         let line = &rest[..end];
@@ -212,8 +219,8 @@ impl<'a> Records<'a, '_> {
                 in_quotes = true;
                 quoted = true;
             } else if c == format.delimiter {
-                fields.push(csv_field(format, &mut current, &mut quoted));
-            } else if c == '\n' {
+                fields.push(self.csv_field(fields.len(), &mut current, &mut quoted));
+            } else if c == self.newline {
                 end = at + 1;
                 break;
             } else if !(c == '\r' && chars.peek().is_none_or(|(_, n)| *n == '\n')) {
@@ -224,9 +231,15 @@ impl<'a> Records<'a, '_> {
             return Err(bad("unterminated CSV quoted field").with_detail(format!("COPY, line {}", self.line + 1)));
         }
         self.line += 1;
-        fields.push(csv_field(format, &mut current, &mut quoted));
+        fields.push(self.csv_field(fields.len(), &mut current, &mut quoted));
         self.rest = &self.rest[end..];
         Ok(Some(fields))
+    }
+
+    fn csv_field(&self, column: usize, current: &mut String, quoted: &mut bool) -> Option<Cow<'a, str>> {
+        let (text, (force_null, force_not_null)) = (std::mem::take(current), self.forced.get(column).copied().unwrap_or_default());
+        let may_be_null = if std::mem::take(quoted) { force_null } else { !force_not_null };
+        if may_be_null && text == self.format.null { None } else { Some(Cow::Owned(text)) }
     }
 }
 
@@ -241,20 +254,18 @@ fn number(bytes: &mut std::iter::Peekable<std::str::Bytes<'_>>, base: u32, digit
     value as u8
 }
 
-fn csv_field<'a>(format: &CopyOptions, current: &mut String, quoted: &mut bool) -> Option<Cow<'a, str>> {
-    let text = std::mem::take(current);
-    if !std::mem::take(quoted) && text == format.null { None } else { Some(Cow::Owned(text)) }
-}
-
 /// Writes lines for rows.
 pub(crate) struct LineWriter<'a> {
     format: &'a CopyOptions,
+    /// FORCE_QUOTE of each column.
+    quoted: Vec<bool>,
     field: Vec<u8>,
 }
 
 impl<'a> LineWriter<'a> {
-    pub fn new(format: &'a CopyOptions) -> Self {
-        LineWriter { format, field: Vec::new() }
+    pub fn new(format: &'a CopyOptions, schema: &Schema) -> Result<Self> {
+        let names: Vec<&str> = schema.fields().iter().map(|field| field.name().as_str()).collect();
+        Ok(LineWriter { format, quoted: format.force_quote.among(&names)?, field: Vec::new() })
     }
 
     /// The header line.
@@ -263,7 +274,7 @@ impl<'a> LineWriter<'a> {
             self.field.clear();
             self.field.extend_from_slice(field.name().as_bytes());
             self.separator(i, out);
-            self.put(out);
+            self.put(false, out);
         }
         out.push(b'\n');
     }
@@ -278,7 +289,7 @@ impl<'a> LineWriter<'a> {
             }
             self.field.clear();
             column.write(row, &mut self.field);
-            self.put(out);
+            self.put(self.quoted[i], out);
         }
         out.push(b'\n');
     }
@@ -290,7 +301,7 @@ impl<'a> LineWriter<'a> {
         }
     }
 
-    fn put(&self, out: &mut Vec<u8>) {
+    fn put(&self, is_quoted: bool, out: &mut Vec<u8>) {
         let text = String::from_utf8_lossy(&self.field);
         let format = self.format;
         if !format.csv {
@@ -314,7 +325,7 @@ impl<'a> LineWriter<'a> {
             return;
         }
         let special = |c: char| c == format.delimiter || c == format.quote || c == '\n' || c == '\r';
-        if *text != *format.null && !text.contains(special) && text != "\\." {
+        if !is_quoted && *text != *format.null && !text.contains(special) && text != "\\." {
             out.extend_from_slice(text.as_bytes());
             return;
         }
@@ -351,7 +362,7 @@ mod tests {
     }
 
     fn rows(format: &CopyOptions, data: &str) -> Vec<(Option<i32>, Option<String>)> {
-        let batch = read(format, &columns(), data.as_bytes()).unwrap_or_else(|e| panic!("{e}"));
+        let batch = read(format, Default::default(), &columns(), data.as_bytes()).unwrap_or_else(|e| panic!("{e}"));
         let (a, b) = (batch.column(0).as_primitive::<arrow::datatypes::Int32Type>(), batch.column(1).as_string::<i32>());
         (0..batch.num_rows()).map(|r| (a.is_valid(r).then(|| a.value(r)), b.is_valid(r).then(|| b.value(r).to_owned()))).collect()
     }
@@ -374,7 +385,11 @@ mod tests {
         let matched = CopyOptions { header_match: true, ..header };
         assert_eq!(rows(&matched, "a;b\n7;x"), [(Some(7), Some("x".into()))]);
         for wrong in ["b;a\n7;x", "a\n7;x", ""] {
-            assert_eq!(read(&matched, &columns(), wrong.as_bytes()).unwrap_err().sqlstate(), SqlState::BAD_COPY_FORMAT, "{wrong}");
+            assert_eq!(
+                read(&matched, Default::default(), &columns(), wrong.as_bytes()).unwrap_err().sqlstate(),
+                SqlState::BAD_COPY_FORMAT,
+                "{wrong}"
+            );
         }
     }
 
@@ -386,10 +401,10 @@ mod tests {
             (text(), "1\t2\t3\n", "extra data after last expected column", "COPY, line 1"),
             (csv(), "1,\"a\nb\"\n2,\"c", "unterminated CSV quoted field", "COPY, line 3"),
         ] {
-            let error = read(&format, &columns(), data.as_bytes()).unwrap_err();
+            let error = read(&format, Default::default(), &columns(), data.as_bytes()).unwrap_err();
             assert_eq!((error.message(), error.detail()), (message, Some(detail)));
         }
-        assert!(read(&text(), &columns(), b"1\t\xff\n").is_err());
+        assert!(read(&text(), Default::default(), &columns(), b"1\t\xff\n").is_err());
     }
 
     #[test]
@@ -408,7 +423,8 @@ mod tests {
             let arrays = [numbers, texts];
             let shown: Vec<TextColumn<'_>> = arrays.iter().map(|a| TextColumn::new(a.as_ref())).collect();
             let mut out = Vec::new();
-            let mut writer = LineWriter::new(&format);
+            let mut writer =
+                LineWriter::new(&format, &Schema::new(["n", "t"].map(|name| Field::new(name, DataType::Null, true)).to_vec())).unwrap();
             (0..values.len()).for_each(|row| writer.row(&arrays, &shown, row, &mut out));
             let out = String::from_utf8(out).unwrap();
             let back: Vec<Option<String>> = rows(&format, &out).into_iter().map(|r| r.1).collect();

@@ -1,10 +1,11 @@
 //! COPY in Postgres' binary format: a signature, then for each row the count of its fields and each field with its length, as on the wire.
 
-use crate::encode::{Column, Format};
+use crate::encode::{Column, Format, Presentation};
 use crate::parameters::{Wrong, binary, convert};
 use arrow::array::{Array, ArrayRef, RecordBatch, RecordBatchOptions, new_empty_array, new_null_array};
 use arrow::compute::concat;
 use arrow::datatypes::{DataType, Field, Schema};
+use eddyline_types::client_encoding::ClientEncoding;
 use eddyline_types::{Error, Result, SqlState, sql_types};
 use std::sync::Arc;
 
@@ -33,8 +34,8 @@ pub(crate) fn write_trailer(out: &mut Vec<u8>) {
 }
 
 /// Columns as they are sent.
-pub(crate) fn columns(arrays: &[ArrayRef]) -> Vec<Column<'_>> {
-    arrays.iter().map(|a| Column::new(a.as_ref(), Format::Binary)).collect()
+pub(crate) fn columns(arrays: &[ArrayRef], shown: Presentation) -> Vec<Column<'_>> {
+    arrays.iter().map(|a| Column::new(a.as_ref(), Format::Binary, shown)).collect()
 }
 
 fn take<'a>(rest: &mut &'a [u8], count: usize) -> Result<&'a [u8]> {
@@ -48,7 +49,7 @@ fn word(rest: &mut &[u8]) -> Result<i32> {
 }
 
 /// Reads all rows of a COPY. `sent`: name and type of each column.
-pub(crate) fn read(sent: &[(String, DataType)], data: &[u8]) -> Result<RecordBatch> {
+pub(crate) fn read(sent: &[(String, DataType)], encoding: ClientEncoding, data: &[u8]) -> Result<RecordBatch> {
     let mut rest = data.strip_prefix(SIGNATURE).ok_or_else(|| bad("COPY file signature not recognized"))?;
     let flags = word(&mut rest)?;
     if flags as u32 >> 16 != 0 {
@@ -75,7 +76,7 @@ pub(crate) fn read(sent: &[(String, DataType)], data: &[u8]) -> Result<RecordBat
                 continue;
             }
             let field = take(&mut rest, usize::try_from(length).map_err(|_| bad("invalid field size"))?)?;
-            let read = binary(field, sql_types::oid(of)).and_then(|array| Ok(convert(array, of)?));
+            let read = binary(field, sql_types::oid(of), encoding).and_then(|array| Ok(convert(array, of)?));
             let place = || format!("COPY, line {rows}, column {name}");
             column.push(read.map_err(|e| match e {
                 Wrong::Format => Error::user(SqlState::INVALID_BINARY, "incorrect binary data format").with_detail(place()),
@@ -116,14 +117,14 @@ mod tests {
         let arrays: Vec<ArrayRef> = texts.iter().zip(&sent).map(|((_, texts), (_, of))| parse_column(of, texts).unwrap()).collect();
         let mut out = Vec::new();
         write_header(&mut out);
-        (0..3).for_each(|row| write_row(&columns(&arrays), row, &mut out).unwrap());
+        (0..3).for_each(|row| write_row(&columns(&arrays, Default::default()), row, &mut out).unwrap());
         write_trailer(&mut out);
-        let back = read(&sent, &out).unwrap();
+        let back = read(&sent, Default::default(), &out).unwrap();
         assert_eq!(back.columns(), arrays);
-        assert_eq!(read(&sent, &out[..out.len() - 2]).unwrap(), back);
+        assert_eq!(read(&sent, Default::default(), &out[..out.len() - 2]).unwrap(), back);
         for cut in 0..out.len() {
             // Whole rows are rows; half a one is an error.
-            let rows = read(&sent, &out[..cut]).map_or(0, |b| b.num_rows());
+            let rows = read(&sent, Default::default(), &out[..cut]).map_or(0, |b| b.num_rows());
             assert!(rows < 3 || cut == out.len() - 2, "{cut}");
         }
     }

@@ -5,8 +5,10 @@
 use arrow::array::*;
 use arrow::compute::cast;
 use arrow::datatypes::*;
+use eddyline_types::client_encoding::ClientEncoding;
 use eddyline_types::network::{self, Network};
 use eddyline_types::sql_types::NUMERIC;
+use eddyline_types::text_style::TextStyle;
 use eddyline_types::value_text::TextColumn;
 use eddyline_types::{Error, Result, SqlState, sql_types};
 
@@ -21,6 +23,15 @@ pub(crate) const EPOCH_MICROS: i64 = EPOCH_DAYS * 86_400_000_000;
 pub(crate) enum Format {
     Text = 0,
     Binary = 1,
+}
+
+/// What a session's settings say about text.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Presentation {
+    /// `client_encoding`.
+    pub encoding: ClientEncoding,
+    /// Of intervals, bytes and floats.
+    pub style: TextStyle,
 }
 
 /// The format of column `index`, as Bind gives them: none = text, one = for all.
@@ -48,12 +59,13 @@ pub(crate) struct Column<'a> {
     array: &'a dyn Array,
     text: TextColumn<'a>,
     format: Format,
+    shown: Presentation,
 }
 
 impl<'a> Column<'a> {
     /// `array` must have passed [`plain`].
-    pub fn new(array: &'a dyn Array, format: Format) -> Self {
-        Column { array, text: TextColumn::new(array), format }
+    pub fn new(array: &'a dyn Array, format: Format, shown: Presentation) -> Self {
+        Column { array, text: TextColumn::new(array).styled(shown.style), format, shown }
     }
 
     /// Appends length and value, or -1 for NULL.
@@ -66,7 +78,10 @@ impl<'a> Column<'a> {
         out.extend_from_slice(&[0; 4]);
         match self.format {
             Format::Text => self.text.write(row, out),
-            Format::Binary => write_binary(self.array, row, out)?,
+            Format::Binary => write_binary(self.array, row, self.shown, out)?,
+        }
+        if self.format == Format::Text || self.array.data_type().is_string() || matches!(self.text, TextColumn::Json(_)) {
+            self.shown.encoding.encode_from(out, start + 4)?;
         }
         let length = i32::try_from(out.len() - start - 4).map_err(|_| Error::user(SqlState::LIMIT_EXCEEDED, "a value exceeds 2 GiB"))?;
         out[start..start + 4].copy_from_slice(&length.to_be_bytes());
@@ -75,7 +90,7 @@ impl<'a> Column<'a> {
 }
 
 /// The value of a row in Postgres' binary form, without its length.
-fn write_binary(array: &dyn Array, row: usize, out: &mut Vec<u8>) -> Result<()> {
+fn write_binary(array: &dyn Array, row: usize, shown: Presentation, out: &mut Vec<u8>) -> Result<()> {
     use DataType as T;
     macro_rules! value {
         ($t:ty) => {
@@ -153,14 +168,14 @@ fn write_binary(array: &dyn Array, row: usize, out: &mut Vec<u8>) -> Result<()> 
             put!(micros.ok_or_else(|| Error::user(SqlState::DATETIME_OVERFLOW, "interval out of range"))?);
             put!(0i64);
         }
-        T::List(_) if eddyline_types::map::parts(array.data_type()).is_none() => write_list(array, row, out)?,
+        T::List(_) if eddyline_types::map::parts(array.data_type()).is_none() => write_list(array, row, shown, out)?,
         T::Struct(_) => {
             let fields = array.as_struct();
             put!(fields.num_columns() as i32);
             for field in fields.columns() {
                 put!(sql_types::oid(field.data_type()));
                 let field = plain(field)?;
-                Column::new(field.as_ref(), Format::Binary).write(row, out)?;
+                Column::new(field.as_ref(), Format::Binary, shown).write(row, out)?;
             }
         }
         // Types without an SQL form go as text.
@@ -204,7 +219,7 @@ fn write_numeric(text: &str, scale: u16, out: &mut Vec<u8>) {
 }
 
 /// Dimensions, whether NULLs occur, element type, then the elements. Lists of lists must be rectangular, as in Postgres.
-fn write_list(array: &dyn Array, row: usize, out: &mut Vec<u8>) -> Result<()> {
+fn write_list(array: &dyn Array, row: usize, shown: Presentation, out: &mut Vec<u8>) -> Result<()> {
     let mut level = array.as_list::<i32>().value(row);
     let mut dimensions = vec![level.len()];
     while let DataType::List(_) = level.data_type() {
@@ -230,7 +245,7 @@ fn write_list(array: &dyn Array, row: usize, out: &mut Vec<u8>) -> Result<()> {
         out.extend_from_slice(&(length as i32).to_be_bytes());
         out.extend_from_slice(&1i32.to_be_bytes());
     }
-    let column = Column::new(level.as_ref(), Format::Binary);
+    let column = Column::new(level.as_ref(), Format::Binary, shown);
     (0..level.len()).try_for_each(|i| column.write(i, out))
 }
 

@@ -4,14 +4,16 @@
 //! per connection.
 
 use crate::client::{Bound, Client};
-use crate::connection::{Connection, same_columns};
+use crate::connection::Connection;
 use crate::encode::{Format, format_of};
 use crate::message::{Bind, Target, violation};
 use crate::parameters;
 use crate::wire::{End, Rows};
 use arrow::array::ArrayRef;
 use eddyline_session::{Charge, Outcome, Tag, TransactionStatus};
+use eddyline_types::identifier::quote_ident;
 use eddyline_types::{Error, Result, SqlState, sql_types};
+use futures::StreamExt;
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -40,6 +42,8 @@ enum State {
     Running(Tag, Rows),
     /// A COPY, which is over and answered.
     Copied,
+    /// FETCH or MOVE has named it: its rows are a cursor of the session.
+    Cursor,
     Done(Tag),
 }
 
@@ -107,6 +111,9 @@ impl<C: Client> Connection<'_, C> {
         let statement = match statement {
             None => Statement { prepared: None, oids: Vec::new() },
             Some(parsed) => {
+                if let Err(e) = self.share_portal(&parsed).await? {
+                    return Ok(Err(e));
+                }
                 let hints: Vec<_> = types.iter().map(|oid| sql_types::from_oid(*oid)).collect();
                 match self.wire.watch(self.client.prepare(&parsed, &hints)).await? {
                     Err(e) => return Ok(Err(e)),
@@ -129,13 +136,15 @@ impl<C: Client> Connection<'_, C> {
         let statement = self.extended.statement(&bind.statement)?.clone();
         let wanted = statement.prepared.as_ref().map_or(&[][..], |p| p.parameters());
         let wanted: Vec<_> = wanted.iter().map(|data_type| self.client.client_type(data_type)).collect();
-        let values = parameters::decode(&bind, &statement.oids, &wanted)?;
+        let values = parameters::decode(&bind, &statement.oids, &wanted, self.wire.replies.shown.encoding)?;
         let columns = statement.prepared.as_ref().and_then(|p| p.result()).map_or(0, |s| s.fields().len());
         if bind.result_formats.len() > 1 && bind.result_formats.len() != columns {
             let message = format!("bind message has {} result formats but query has {columns} columns", bind.result_formats.len());
             return Err(violation(message));
         }
-        if !bind.portal.is_empty() && self.extended.portals.contains_key(&bind.portal) {
+        if !bind.portal.is_empty()
+            && (self.extended.portals.contains_key(&bind.portal) || self.client.cursor_schema(&bind.portal).is_some())
+        {
             return Err(Error::user(SqlState("42P03"), format!("cursor \"{}\" already exists", bind.portal)));
         }
         if self.extended.portals.len() >= MAX_NAMES {
@@ -181,14 +190,17 @@ impl<C: Client> Connection<'_, C> {
                 self.extended.close_statement(name);
                 self.client.note_wire_statement(name, None);
             }
-            Target::Portal(name) => drop(self.extended.portals.remove(name)),
+            Target::Portal(name) => {
+                self.extended.portals.remove(name);
+                self.client.close_cursor(name);
+            }
         }
         self.wire.replies.bare(b'3');
     }
 
     pub async fn execute(&mut self, name: &str, max_rows: u32) -> Result<Result<()>, End> {
         // The portal is taken out while it runs: an error or a lost client drops it, and with it the query.
-        let Some(mut portal) = self.extended.portals.remove(name) else { return Ok(Err(no_portal(name))) };
+        let Some(mut portal) = self.extended.portals.remove(name) else { return Box::pin(self.fetch(name, max_rows, &[])).await };
         let state = std::mem::replace(&mut portal.state, State::Done(Tag::Empty));
         portal.state = match state {
             State::Bound(values) => match self.begin(portal.statement.clone(), &values).await? {
@@ -199,7 +211,12 @@ impl<C: Client> Connection<'_, C> {
         };
         let limit = (max_rows > 0).then_some(u64::from(max_rows));
         portal.state = match portal.state {
+            State::Cursor => match Box::pin(self.fetch(name, max_rows, &portal.formats)).await? {
+                Ok(()) => State::Cursor,
+                Err(e) => return Ok(Err(e)),
+            },
             State::Running(tag, mut rows) => {
+                rows.sent = 0;
                 let formats = std::mem::take(&mut portal.formats);
                 let format = |i: usize| -> Format { format_of(&formats, i) };
                 let ended = match self.wire.send_rows(&mut rows, limit, format).await? {
@@ -233,6 +250,52 @@ impl<C: Client> Connection<'_, C> {
         Ok(Ok(()))
     }
 
+    /// Execute for a cursor of the session.
+    async fn fetch(&mut self, name: &str, max_rows: u32, formats: &[i16]) -> Result<Result<()>, End> {
+        if self.client.cursor_schema(name).is_none() {
+            return Ok(Err(no_portal(name)));
+        }
+        let count = if max_rows == 0 { "ALL".to_owned() } else { max_rows.to_string() };
+        let client = &mut self.client;
+        let fetch = async {
+            let statement = client.parse(&format!("FETCH {count} FROM {}", quote_ident(name)))?.pop().ok_or_else(|| no_portal(name))?;
+            let prepared = client.prepare(&statement, &[]).await?;
+            client.execute(&prepared, &[]).await
+        };
+        let mut rows = match self.wire.watch(fetch).await? {
+            Ok(outcome) => Rows::new(outcome.rows),
+            Err(e) => return Ok(Err(e)),
+        };
+        let sent = self.wire.send_rows(&mut rows, None, |column| format_of(formats, column)).await?;
+        Ok(sent.map(|_| match max_rows > 0 && rows.sent == u64::from(max_rows) {
+            true => self.wire.replies.bare(b's'),
+            false => self.complete(&Tag::Rows("SELECT"), rows.sent),
+        }))
+    }
+
+    /// SQL and the protocol share the names of cursors: a portal that a statement names is handed to the session.
+    pub async fn share_portal(&mut self, statement: &C::Statement) -> Result<Result<()>, End> {
+        let Some((name, mut portal)) = C::cursor_of(statement).and_then(|name| self.extended.portals.remove_entry(name)) else {
+            return Ok(Ok(()));
+        };
+        if let State::Bound(values) = &portal.state {
+            portal.state = match Box::pin(self.begin(portal.statement.clone(), values)).await? {
+                Ok(state) => state,
+                Err(e) => return Ok(Err(e)),
+            };
+        }
+        let schema = portal.statement.prepared.as_ref().and_then(|prepared| prepared.result());
+        if let Some(schema) = schema.filter(|_| !matches!(portal.state, State::Cursor)) {
+            let rows = match std::mem::replace(&mut portal.state, State::Cursor) {
+                State::Running(_, rows) => futures::stream::iter(rows.rest.map(Ok)).chain(rows.stream).boxed(),
+                _ => futures::stream::empty().boxed(),
+            };
+            self.client.adopt_cursor(&name, schema, rows);
+        }
+        self.extended.portals.insert(name, portal);
+        Ok(Ok(()))
+    }
+
     async fn begin(&mut self, statement: Arc<Statement<C>>, values: &[ArrayRef]) -> Result<Result<State>, End> {
         let Some(prepared) = statement.prepared.clone() else { return Ok(Ok(State::Done(Tag::Empty))) };
         let outcome = match self.wire.watch(self.client.execute(&prepared, values)).await? {
@@ -245,7 +308,11 @@ impl<C: Client> Connection<'_, C> {
             Err(e) => return Ok(Err(e)),
         };
         if let (Some(told), Some(got)) = (prepared.result(), &schema)
-            && !same_columns(told, got)
+            && !told
+                .fields()
+                .iter()
+                .map(|field| self.client.client_type(field.data_type()))
+                .eq(got.fields().iter().map(|field| self.client.client_type(field.data_type())))
         {
             return Ok(Err(Error::unsupported("cached plan must not change result type")));
         }

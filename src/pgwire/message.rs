@@ -4,6 +4,7 @@
 //! neither panic nor eat the next message.
 
 use bytes::{Buf, Bytes, BytesMut};
+use eddyline_types::client_encoding::ClientEncoding;
 use eddyline_types::{Error, Result, SqlState};
 
 /// Largest frame after start-up, in bytes.
@@ -119,7 +120,7 @@ pub fn take_startup(buffer: &mut BytesMut) -> Result<Option<Startup>> {
     if buffer.len() < length {
         return Ok(None);
     }
-    let mut body = Body(buffer.split_to(length).freeze());
+    let mut body = Body(buffer.split_to(length).freeze(), ClientEncoding::default());
     body.0.advance(4);
     match body.u32()? {
         code @ (80_877_103 | 80_877_104) => Ok(Some(Startup::Encryption { tls: code == 80_877_103 })),
@@ -159,7 +160,7 @@ pub enum Malformed {
 }
 
 /// Takes the next message from the buffer; `None`: it is not complete.
-pub fn take(buffer: &mut BytesMut) -> Result<Option<Message>, Malformed> {
+pub fn take(buffer: &mut BytesMut, encoding: ClientEncoding) -> Result<Option<Message>, Malformed> {
     let Some(length) = frame_length(buffer) else { return Ok(None) };
     let kind = buffer[0];
     if !(4..=MAX_MESSAGE_BYTES).contains(&length) || !is_known(kind) {
@@ -169,7 +170,7 @@ pub fn take(buffer: &mut BytesMut) -> Result<Option<Message>, Malformed> {
     if buffer.len() <= length {
         return Ok(None);
     }
-    let mut body = Body(buffer.split_to(length + 1).freeze());
+    let mut body = Body(buffer.split_to(length + 1).freeze(), encoding);
     body.0.advance(5);
     parse(kind, body).map(Some).map_err(|e| Malformed::Body(kind, e))
 }
@@ -203,7 +204,7 @@ fn parse(kind: u8, mut body: Body) -> Result<Message> {
 
 /// Mechanism and content of a client's first proof.
 pub fn first_proof(body: Bytes) -> Result<(String, Bytes)> {
-    let mut body = Body(body);
+    let mut body = Body(body, ClientEncoding::default());
     let (mechanism, length) = (body.text()?, body.u32()?);
     Ok((mechanism, body.take(length as usize)?))
 }
@@ -213,7 +214,7 @@ fn is_known(kind: u8) -> bool {
 }
 
 /// The rest of a message's body.
-struct Body(Bytes);
+struct Body(Bytes, ClientEncoding);
 
 impl Body {
     fn take(&mut self, count: usize) -> Result<Bytes> {
@@ -236,12 +237,7 @@ impl Body {
         let end = self.0.iter().position(|b| *b == 0).ok_or_else(|| violation("invalid string in message"))?;
         let bytes = self.take(end)?;
         self.take(1)?;
-        String::from_utf8(bytes.to_vec()).map_err(|e| {
-            Error::user(
-                SqlState("22021"),
-                format!("invalid byte sequence for encoding \"UTF8\": 0x{:02x}", bytes[e.utf8_error().valid_up_to()]),
-            )
-        })
+        Ok(self.1.decode(&bytes)?.into_owned())
     }
 
     fn target(&mut self) -> Result<Target> {
@@ -294,12 +290,12 @@ mod tests {
         let whole = frame(b'Q', b"select 1\0");
         for cut in 0..whole.len() {
             let mut part = BytesMut::from(&whole[..cut]);
-            assert_eq!(take(&mut part).unwrap(), None);
+            assert_eq!(take(&mut part, Default::default()).unwrap(), None);
         }
         let mut twice = whole.clone();
         twice.extend_from_slice(&frame(b'S', b""));
-        assert_eq!(take(&mut twice).unwrap(), Some(Message::Query("select 1".into())));
-        assert_eq!(take(&mut twice).unwrap(), Some(Message::Sync));
+        assert_eq!(take(&mut twice, Default::default()).unwrap(), Some(Message::Query("select 1".into())));
+        assert_eq!(take(&mut twice, Default::default()).unwrap(), Some(Message::Sync));
         assert!(twice.is_empty());
     }
 
@@ -307,9 +303,9 @@ mod tests {
     fn counts_that_lie_do_not_reach_into_the_next_message() {
         let mut buffer = frame(b'P', b"\0select\0\xff\xff\0\0\0\x17");
         buffer.extend_from_slice(&frame(b'S', b""));
-        let error = take(&mut buffer).unwrap_err();
+        let error = take(&mut buffer, Default::default()).unwrap_err();
         assert!(matches!(&error, Malformed::Body(b'P', e) if e.message() == "insufficient data left in message"), "{error:?}");
-        assert_eq!(take(&mut buffer).unwrap(), Some(Message::Sync));
+        assert_eq!(take(&mut buffer, Default::default()).unwrap(), Some(Message::Sync));
     }
 
     #[test]
@@ -322,7 +318,7 @@ mod tests {
             parameters: vec![None, Some(Bytes::from_static(b"ab"))],
             result_formats: vec![],
         };
-        assert_eq!(take(&mut buffer).unwrap(), Some(Message::Bind(expected)));
+        assert_eq!(take(&mut buffer, Default::default()).unwrap(), Some(Message::Bind(expected)));
     }
 
     #[test]
@@ -348,9 +344,9 @@ mod tests {
             let mut rng = eddyline_env::random::seeded(seed);
             let bytes: Vec<u8> = (0..rng.random_range(0..200)).map(|_| [0, 1, rng.random()][rng.random_range(0..3)]).collect();
             let mut buffer = BytesMut::from(&bytes[..]);
-            while let Ok(Some(_)) = take(&mut buffer) {}
+            while let Ok(Some(_)) = take(&mut buffer, Default::default()) {}
             let mut buffer = frame(b"QPBDCESHXdcfFp"[rng.random_range(0..14)], &bytes);
-            let _ = take(&mut buffer);
+            let _ = take(&mut buffer, Default::default());
             assert!(buffer.is_empty(), "seed {seed}: a complete frame stays");
             let _ = take_startup(&mut BytesMut::from(&bytes[..]));
         }

@@ -7,6 +7,7 @@ use crate::message::{Bind, violation};
 use arrow::array::*;
 use arrow::compute::{CastOptions, cast_with_options};
 use arrow::datatypes::*;
+use eddyline_types::client_encoding::ClientEncoding;
 use eddyline_types::network::{self, Network};
 use eddyline_types::sql_types::{self, *};
 use eddyline_types::value_parse::parse_column;
@@ -20,7 +21,7 @@ pub(crate) fn wire_oids(declared: &[u32], wanted: &[DataType]) -> Vec<u32> {
 }
 
 /// One array of one row for each parameter.
-pub(crate) fn decode(bind: &Bind, oids: &[u32], wanted: &[DataType]) -> Result<Vec<ArrayRef>> {
+pub(crate) fn decode(bind: &Bind, oids: &[u32], wanted: &[DataType], encoding: ClientEncoding) -> Result<Vec<ArrayRef>> {
     let count = bind.parameters.len();
     if count != wanted.len() {
         return Err(violation(format!(
@@ -39,9 +40,9 @@ pub(crate) fn decode(bind: &Bind, oids: &[u32], wanted: &[DataType]) -> Result<V
             continue;
         };
         values.push(match format_of(&bind.parameter_formats, i) {
-            Format::Text => text(value, *oid, wanted)?,
+            Format::Text => text(&encoding.decode(value)?, *oid, wanted)?,
             Format::Binary => {
-                let array = binary(value, *oid).map_err(|e| match e {
+                let array = binary(value, *oid, encoding).map_err(|e| match e {
                     Wrong::Format => {
                         Error::user(SqlState::INVALID_BINARY, format!("incorrect binary data format in bind parameter {}", i + 1))
                     }
@@ -54,10 +55,7 @@ pub(crate) fn decode(bind: &Bind, oids: &[u32], wanted: &[DataType]) -> Result<V
     Ok(values)
 }
 
-fn text(value: &[u8], oid: u32, wanted: &DataType) -> Result<ArrayRef> {
-    let text = std::str::from_utf8(value).map_err(|e| {
-        Error::user(SqlState("22021"), format!("invalid byte sequence for encoding \"UTF8\": 0x{:02x}", value[e.valid_up_to()]))
-    })?;
+fn text(text: &str, oid: u32, wanted: &DataType) -> Result<ArrayRef> {
     if oid == sql_types::oid(wanted) {
         return parse_column(wanted, &[Some(text)]);
     }
@@ -111,13 +109,12 @@ fn fixed<const N: usize>(value: &[u8]) -> Result<[u8; N], Wrong> {
     value.try_into().map_err(|_| Wrong::Format)
 }
 
-fn utf8(value: &[u8]) -> Result<ArrayRef, Wrong> {
-    let text = std::str::from_utf8(value).map_err(|_| Wrong::Format)?;
-    Ok(Arc::new(StringArray::from(vec![text])))
+fn string(value: &[u8], encoding: ClientEncoding) -> Result<ArrayRef, Wrong> {
+    Ok(Arc::new(StringArray::from(vec![&*encoding.decode(value)?])))
 }
 
 /// A value as Postgres' receive functions read it.
-pub(crate) fn binary(value: &[u8], oid: u32) -> Result<ArrayRef, Wrong> {
+pub(crate) fn binary(value: &[u8], oid: u32, encoding: ClientEncoding) -> Result<ArrayRef, Wrong> {
     macro_rules! array {
         ($array:ident, $value:expr) => {
             Arc::new($array::from(vec![$value])) as ArrayRef
@@ -125,9 +122,9 @@ pub(crate) fn binary(value: &[u8], oid: u32) -> Result<ArrayRef, Wrong> {
     }
     let Some(known) = PG_TYPES.iter().find(|t| t.oid == oid) else {
         return match PG_TYPES.iter().find(|t| t.array_oid == oid && oid != 0) {
-            Some(element) => list(value, element.oid),
+            Some(element) => list(value, element.oid, encoding),
             // Types of extensions come as their text more often than not.
-            None => utf8(value),
+            None => string(value, encoding),
         };
     };
     let timestamp_overflow = || Error::user(SqlState::DATETIME_OVERFLOW, "timestamp out of range");
@@ -175,10 +172,10 @@ pub(crate) fn binary(value: &[u8], oid: u32) -> Result<ArrayRef, Wrong> {
         }
         PG_JSONB | PG_JSON => {
             let text = if *known == PG_JSONB { value.strip_prefix(&[1]).ok_or(Wrong::Format)? } else { value };
-            parse_column(&JSONB, &[Some(std::str::from_utf8(text).map_err(|_| Wrong::Format)?)])?
+            parse_column(&JSONB, &[Some(&encoding.decode(text)?)])?
         }
         PG_RECORD => return Err(Error::unsupported("input of anonymous composite types is not implemented").into()),
-        _ => utf8(value)?,
+        _ => string(value, encoding)?,
     })
 }
 
@@ -212,7 +209,7 @@ fn numeric(value: &[u8]) -> Result<ArrayRef, Wrong> {
 }
 
 /// An array of one or no dimension; more dimensions nest.
-fn list(value: &[u8], element: u32) -> Result<ArrayRef, Wrong> {
+fn list(value: &[u8], element: u32, encoding: ClientEncoding) -> Result<ArrayRef, Wrong> {
     let mut rest = value;
     let mut word = || -> Result<i32, Wrong> {
         let (head, tail) = rest.split_first_chunk::<4>().ok_or(Wrong::Format)?;
@@ -245,7 +242,7 @@ fn list(value: &[u8], element: u32) -> Result<ArrayRef, Wrong> {
         }
         let (bytes, after) = tail.split_at_checked(usize::try_from(length).map_err(|_| Wrong::Format)?).ok_or(Wrong::Format)?;
         rest = after;
-        elements.push(convert(binary(bytes, element)?, &data_type)?);
+        elements.push(convert(binary(bytes, element, encoding)?, &data_type)?);
     }
     if !rest.is_empty() {
         return Err(Wrong::Format);
@@ -300,16 +297,17 @@ mod tests {
             let data_type = parse_name(type_name).unwrap();
             let array = parse_column(&data_type, &[Some(text)]).unwrap();
             let mut bytes = Vec::new();
-            Column::new(array.as_ref(), Format::Binary).write(0, &mut bytes).unwrap();
+            Column::new(array.as_ref(), Format::Binary, Default::default()).write(0, &mut bytes).unwrap();
             let oid = sql_types::oid(&data_type);
             let bind = Bind { parameter_formats: vec![1], parameters: vec![Some(Bytes::from(bytes[4..].to_vec()))], ..Bind::default() };
-            let back = decode(&bind, &[oid], std::slice::from_ref(&data_type)).unwrap_or_else(|e| panic!("{type_name} {text}: {e:?}"));
+            let back = decode(&bind, &[oid], std::slice::from_ref(&data_type), Default::default())
+                .unwrap_or_else(|e| panic!("{type_name} {text}: {e:?}"));
             assert_eq!(TextColumn::new(back[0].as_ref()).text(0), text, "{type_name}");
             // Cut short, every type says so and none panics.
             for cut in 0..bytes.len() - 4 {
                 let bind =
                     Bind { parameter_formats: vec![1], parameters: vec![Some(Bytes::from(bytes[4..4 + cut].to_vec()))], ..Bind::default() };
-                let result = decode(&bind, &[oid], std::slice::from_ref(&data_type));
+                let result = decode(&bind, &[oid], std::slice::from_ref(&data_type), Default::default());
                 assert!(result.is_err() || matches!(type_name, "text" | "bytea" | "numeric(38,6)"), "{type_name} cut at {cut}");
             }
         }
@@ -324,13 +322,16 @@ mod tests {
         };
         let oids = wire_oids(&[23], &[DataType::Int64]);
         assert_eq!(oids, [23]);
-        let value = decode(&bind(1, &[0, 0, 0, 7]), &oids, &[DataType::Int64]).unwrap();
+        let value = decode(&bind(1, &[0, 0, 0, 7]), &oids, &[DataType::Int64], Default::default()).unwrap();
         assert_eq!(value[0].as_primitive::<Int64Type>().value(0), 7);
-        let error = decode(&bind(0, b"x"), &oids, &[DataType::Int64]).unwrap_err();
+        let error = decode(&bind(0, b"x"), &oids, &[DataType::Int64], Default::default()).unwrap_err();
         assert_eq!(error.message(), "invalid input syntax for type integer: \"x\"");
-        let value = decode(&bind(0, b"2.345"), &[PG_NUMERIC.oid], &[DataType::Decimal128(10, 3)]).unwrap();
+        let value = decode(&bind(0, b"2.345"), &[PG_NUMERIC.oid], &[DataType::Decimal128(10, 3)], Default::default()).unwrap();
         assert_eq!(TextColumn::new(value[0].as_ref()).text(0), "2.345");
-        assert_eq!(decode(&bind(1, b"12"), &[20], &[DataType::Int64]).unwrap_err().sqlstate(), SqlState::INVALID_BINARY);
-        assert_eq!(decode(&bind(0, b"1"), &[], &[]).unwrap_err().sqlstate(), SqlState::PROTOCOL_VIOLATION);
+        assert_eq!(
+            decode(&bind(1, b"12"), &[20], &[DataType::Int64], Default::default()).unwrap_err().sqlstate(),
+            SqlState::INVALID_BINARY
+        );
+        assert_eq!(decode(&bind(0, b"1"), &[], &[], Default::default()).unwrap_err().sqlstate(), SqlState::PROTOCOL_VIOLATION);
     }
 }

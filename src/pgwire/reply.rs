@@ -2,9 +2,10 @@
 //!
 //! Every message is written whole; lengths are filled in at its end.
 
-use crate::encode::{Column, Format};
+use crate::encode::{Column, Format, Presentation};
 use arrow::datatypes::{DataType, Schema};
 use eddyline_session::{Notice, Severity, TransactionStatus};
+use eddyline_types::client_encoding::ClientEncoding;
 use eddyline_types::origin::WireColumn;
 use eddyline_types::{Error, Result, SqlState, sql_types};
 
@@ -14,6 +15,7 @@ pub(crate) struct Replies {
     bytes: Vec<u8>,
     /// Where the last whole message ends.
     whole: usize,
+    pub shown: Presentation,
 }
 
 impl Replies {
@@ -79,19 +81,29 @@ impl Replies {
         });
     }
 
-    /// The protocol's minor version that is spoken instead of a newer one, and options that are not known.
+    /// The protocol version that is spoken instead of a newer one, and options that are not known.
     pub fn negotiate_version(&mut self, unknown: &[String]) {
         self.message(b'v', |b| {
-            b.extend_from_slice(&0u32.to_be_bytes());
+            b.extend_from_slice(&(3u32 << 16).to_be_bytes());
             b.extend_from_slice(&(unknown.len() as u32).to_be_bytes());
             unknown.iter().for_each(|option| text(b, option));
         });
     }
 
     pub fn parameter_status(&mut self, name: &str, value: &str) {
+        let encoding = self.shown.encoding;
         self.message(b'S', |b| {
             text(b, name);
-            text(b, value);
+            users_text(b, value, encoding);
+        });
+    }
+
+    pub fn notification(&mut self, sender: i32, channel: &str, payload: &str) {
+        let encoding = self.shown.encoding;
+        self.message(b'A', |b| {
+            b.extend_from_slice(&sender.to_be_bytes());
+            users_text(b, channel, encoding);
+            users_text(b, payload, encoding);
         });
     }
 
@@ -129,11 +141,12 @@ impl Replies {
 
     /// `format` gives that of each column.
     pub fn row_description(&mut self, schema: &Schema, format: impl Fn(usize) -> Format) {
+        let encoding = self.shown.encoding;
         self.message(b'T', |b| {
             b.extend_from_slice(&(schema.fields().len() as u16).to_be_bytes());
             for (i, field) in schema.fields().iter().enumerate() {
                 let data_type: &DataType = field.data_type();
-                text(b, field.name());
+                users_text(b, field.name(), encoding);
                 let told = WireColumn::of(field);
                 let (table, column) = told.map_or((0, 0), |t| (t.table, t.column));
                 let type_oid = told.and_then(|t| t.type_oid).unwrap_or_else(|| sql_types::oid(data_type));
@@ -157,9 +170,15 @@ impl Replies {
         });
     }
 
-    /// A line of a COPY.
-    pub fn copy_data(&mut self, body: impl FnOnce(&mut Vec<u8>)) {
-        self.message(b'd', body);
+    /// A line of a COPY. One that cannot be sent leaves nothing behind.
+    pub fn copy_data(&mut self, body: impl FnOnce(&mut Vec<u8>) -> Result<()>) -> Result<()> {
+        let (begin, mut written) = (self.bytes.len(), Ok(()));
+        self.message(b'd', |out| written = body(out));
+        if written.is_err() {
+            self.bytes.truncate(begin);
+            self.whole = begin;
+        }
+        written
     }
 
     /// One row of the columns. A row that cannot be sent leaves nothing behind.
@@ -184,7 +203,7 @@ impl Replies {
 
     /// An error; `severity`: `ERROR`, or `FATAL` when the connection ends.
     pub fn error(&mut self, severity: &str, error: &Error) {
-        let position = error.position().map(|p| p.to_string());
+        let (position, object) = (error.position().map(|p| p.to_string()), error.object());
         let fields = [
             (b'S', Some(severity)),
             (b'V', Some(severity)),
@@ -193,6 +212,10 @@ impl Replies {
             (b'D', error.detail()),
             (b'H', error.hint()),
             (b'P', position.as_deref()),
+            (b's', object.map(|object| object.schema.as_str())),
+            (b't', object.map(|object| object.table.as_str())),
+            (b'c', object.and_then(|object| object.column.as_deref())),
+            (b'n', object.and_then(|object| object.constraint.as_deref())),
         ];
         self.fields(b'E', &fields);
     }
@@ -207,16 +230,24 @@ impl Replies {
     }
 
     fn fields(&mut self, kind: u8, fields: &[(u8, Option<&str>)]) {
+        let encoding = self.shown.encoding;
         self.message(kind, |b| {
             for (field, value) in fields {
                 if let Some(value) = value {
                     b.push(*field);
-                    text(b, value);
+                    users_text(b, value, encoding);
                 }
             }
             b.push(0);
         });
     }
+}
+
+/// A name or a message: it is sent even if the client lacks one of its characters.
+fn users_text(bytes: &mut Vec<u8>, value: &str, encoding: ClientEncoding) {
+    let start = bytes.len();
+    text(bytes, value);
+    let _ = encoding.encode_from(bytes, start);
 }
 
 /// A text and its zero byte; zero bytes inside would end it early and are left out.

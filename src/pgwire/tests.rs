@@ -482,7 +482,7 @@ async fn names_are_checked() {
         ((b'F', b""), "0A000"),
     ] {
         raw.send(message.0, message.1).await;
-        if message.0 != b'Q' {
+        if !matches!(message.0, b'Q' | b'F') {
             raw.send(b'S', b"").await;
         }
         let (kinds, code) = raw.answer().await;

@@ -10,7 +10,7 @@ use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use bytes::BytesMut;
 use eddyline_env::clock;
-use eddyline_session::{Account, Charge, CopyOptions, RowStream, TimeLimit};
+use eddyline_session::{Account, Charge, CopyOptions, Inbox, RowStream, TimeLimit};
 use eddyline_types::value_text::TextColumn;
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
 use futures::{FutureExt, StreamExt};
@@ -113,13 +113,17 @@ pub(crate) struct Wire {
     output: Writer,
     pub replies: Replies,
     shutdown: watch::Receiver<bool>,
+    /// What reaches the session from outside.
+    pub inbox: Arc<Inbox>,
+    /// Between transactions, where a client is sent notifications.
+    pub is_idle: bool,
 }
 
 impl Wire {
     pub fn new(stream: TcpStream, shutdown: watch::Receiver<bool>) -> Self {
         let (half, output) = stream.into_split();
         let input = Input { half: Reader::Plain(half), buffer: BytesMut::with_capacity(8 << 10), held: None };
-        Wire { input, output: Writer::Plain(output), replies: Replies::default(), shutdown }
+        Wire { input, output: Writer::Plain(output), replies: Replies::default(), shutdown, inbox: Arc::default(), is_idle: false }
     }
 
     /// The client has logged in; from now on this pays for what it sends.
@@ -177,7 +181,25 @@ impl Wire {
     pub async fn say_goodbye(&mut self, error: &Error) {
         self.replies.error("FATAL", error);
         let _ = clock::timeout(GOODBYE, self.output.write_all(self.replies.bytes())).await;
+        self.close().await;
+    }
+
+    /// Ends the connection in order: over TLS, a client takes anything else for an error.
+    pub async fn close(&mut self) {
         let _ = clock::timeout(GOODBYE, self.output.shutdown()).await;
+    }
+
+    /// Whether the next message has arrived, and is a Sync.
+    pub fn is_before_sync(&self) -> bool {
+        self.input.buffer.first() == Some(&b'S')
+    }
+
+    /// Passes notifications on, or ends a connection that was terminated.
+    pub fn read_inbox(&mut self) -> Result<(), End> {
+        for notification in self.inbox.take(self.is_idle).map_err(End::Fatal)? {
+            self.replies.notification(notification.sender, &notification.channel, &notification.payload);
+        }
+        Ok(())
     }
 
     /// Writes what waits if it is much.
@@ -209,15 +231,17 @@ impl Wire {
         let mut passed = std::pin::pin!(limit_passed(limit));
         self.input.next_message();
         loop {
-            match message::take(&mut self.input.buffer) {
+            match message::take(&mut self.input.buffer, self.replies.shown.encoding) {
                 Ok(Some(message)) => return Ok(Ok(message)),
                 Err(Malformed::Frame(e)) => return Err(End::Fatal(e)),
                 Err(Malformed::Body(kind, e)) => return Ok(Err((kind, e))),
                 Ok(None) => {}
             }
+            self.read_inbox()?;
             self.flush().await?;
             tokio::select! {
                 filled = self.input.fill() => filled?,
+                () = self.inbox.arrival() => {}
                 () = stopped(&mut self.shutdown) => return Err(End::Fatal(shutting_down())),
                 error = &mut passed => return Err(End::Fatal(error)),
             }
@@ -267,31 +291,44 @@ impl Wire {
 
     /// Sends the rows of a COPY TO STDOUT.
     pub async fn copy_out(&mut self, options: &CopyOptions, schema: &SchemaRef, rows: &mut Rows) -> Result<Result<()>, End> {
-        let mut writer = LineWriter::new(options);
+        let mut writer = match LineWriter::new(options, schema) {
+            Ok(writer) => writer,
+            Err(e) => return Ok(Err(e)),
+        };
+        let (shown, encoding) = (self.replies.shown, options.encoding.unwrap_or(self.replies.shown.encoding));
         self.replies.copy_response(b'H', schema.fields().len(), options.binary);
         // The signature comes with the first row, as clients expect it.
         let mut signed = !options.binary;
-        if options.header {
-            self.replies.copy_data(|out| writer.header(schema, out));
+        let mut sign = |out: &mut Vec<u8>| {
+            if !std::mem::replace(&mut signed, true) {
+                copy_binary::write_header(out);
+            }
+            out.len()
+        };
+        let header = |out: &mut Vec<u8>| {
+            let start = out.len();
+            writer.header(schema, out);
+            encoding.encode_from(out, start)
+        };
+        if let Some(Err(e)) = options.header.then(|| self.replies.copy_data(header)) {
+            return Ok(Err(e));
         }
         while let Some(batch) = self.watch(rows.stream.next()).await? {
             let arrays = match batch.and_then(|b| b.columns().iter().map(plain).collect::<Result<Vec<_>>>()) {
                 Ok(arrays) => arrays,
                 Err(e) => return Ok(Err(e)),
             };
-            let columns: Vec<TextColumn<'_>> = arrays.iter().map(|a| TextColumn::new(a.as_ref())).collect();
-            let sent = copy_binary::columns(&arrays);
+            let columns: Vec<TextColumn<'_>> = arrays.iter().map(|a| TextColumn::new(a.as_ref()).styled(shown.style)).collect();
+            let sent = copy_binary::columns(&arrays, shown);
             let count = arrays.first().map_or(0, |a| a.len());
             for row in 0..count {
-                let mut written = Ok(());
-                self.replies.copy_data(|out| match options.binary {
-                    true => {
-                        if !std::mem::replace(&mut signed, true) {
-                            copy_binary::write_header(out);
-                        }
-                        written = copy_binary::write_row(&sent, row, out);
+                let written = self.replies.copy_data(|out| {
+                    let start = sign(out);
+                    if options.binary {
+                        return copy_binary::write_row(&sent, row, out);
                     }
-                    false => writer.row(&arrays, &columns, row, out),
+                    writer.row(&arrays, &columns, row, out);
+                    encoding.encode_from(out, start)
                 });
                 if let Err(e) = written {
                     return Ok(Err(e));
@@ -303,16 +340,12 @@ impl Wire {
                 self.flush().await?;
             }
         }
-        if options.binary {
-            self.replies.copy_data(|out| {
-                if !signed {
-                    copy_binary::write_header(out);
-                }
-                copy_binary::write_trailer(out);
-            });
-        }
-        self.replies.bare(b'c');
-        Ok(Ok(()))
+        let trailer = |out: &mut Vec<u8>| {
+            sign(out);
+            copy_binary::write_trailer(out);
+            Ok(())
+        };
+        Ok(if options.binary { self.replies.copy_data(trailer) } else { Ok(()) }.map(|()| self.replies.bare(b'c')))
     }
 
     async fn send_batch(&mut self, batch: &RecordBatch, format: impl Fn(usize) -> Format) -> Result<Result<()>, End> {
@@ -320,7 +353,8 @@ impl Wire {
             Ok(arrays) => arrays,
             Err(e) => return Ok(Err(e)),
         };
-        let columns: Vec<Column<'_>> = arrays.iter().enumerate().map(|(i, a)| Column::new(a.as_ref(), format(i))).collect();
+        let columns: Vec<Column<'_>> =
+            arrays.iter().enumerate().map(|(i, a)| Column::new(a.as_ref(), format(i), self.replies.shown)).collect();
         for row in 0..batch.num_rows() {
             if let Err(e) = self.replies.data_row(&columns, row) {
                 return Ok(Err(e));

@@ -1,14 +1,17 @@
 //! The catalog: what exists. Replicated by Raft, read everywhere as an immutable snapshot.
 
+use crate::constraint::{IndexDetails, TableRules};
+use crate::database::Database;
 use crate::function::Function;
 use crate::plan::FragmentGraph;
 use crate::rights::{Later, Object, Right, Rights};
 use crate::role::{Role, RoleOptions, Token};
 use crate::sequence::Sequence;
+use crate::staging::Staging;
 use crate::subscription::Subscription;
 use crate::table::TableDesc;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
-use eddyline_types::{Epoch, FragmentId, JobId, ObjectId, TableId};
+use eddyline_types::{Epoch, FragmentId, JobId, NodeId, ObjectId, TableId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -127,8 +130,11 @@ impl ColumnDef {
 pub struct Index {
     /// The table or materialized view.
     pub table: ObjectId,
-    /// Positions of the columns that it is ordered by.
+    /// Positions of the columns that it is ordered by; none in an expression index or a partial one.
     pub columns: Vec<usize>,
+    /// Expressions, a predicate, uniqueness.
+    #[serde(deserialize_with = "crate::codec::since::<15, _, _>", serialize_with = "crate::codec::added_in::<15, _, _>")]
+    pub details: IndexDetails,
 }
 
 /// What a relation is.
@@ -391,6 +397,64 @@ pub enum CatalogChange {
         /// Whether it is set.
         is_incomplete: bool,
     },
+    /// The changes of a transaction, in order: all or none. The variants below occur only here.
+    Batch(#[serde(serialize_with = "crate::codec::needs::<15, _, _>")] Vec<CatalogChange>),
+    /// Staged relations get their names.
+    Publish(Vec<ObjectId>),
+    /// DROP of relations; refused while others depend on them.
+    Drop(Vec<ObjectId>),
+    /// Refused unless a relation still has this name, these columns and these constraints.
+    Expect {
+        /// As the transaction saw it.
+        relation: Box<Relation>,
+        /// If given, nothing else may read it.
+        readers: Option<Vec<ObjectId>>,
+    },
+    /// Staged relations take the places of old ones, which are staged in turn: statements that have found them can still read them.
+    Supersede {
+        /// Old and new.
+        pairs: Vec<(ObjectId, ObjectId)>,
+    },
+    /// Drops what is still staged.
+    Discard {
+        /// Whose.
+        node: NodeId,
+        /// `None`: of all its transactions.
+        transaction: Option<u64>,
+    },
+    /// CREATE DATABASE.
+    CreateDatabase {
+        /// Its name.
+        name: String,
+        /// Who owns it.
+        owner: String,
+    },
+    /// DROP DATABASE, with all that is in it.
+    DropDatabase(String),
+    /// NOTIFY, for the other frontends of a cluster.
+    Notify(Vec<Notification>),
+}
+
+/// What NOTIFY sends.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Notification {
+    /// Only its sessions get it.
+    pub database: String,
+    /// What they LISTEN to.
+    pub channel: String,
+    /// Any text.
+    pub payload: String,
+    /// The process id of the sender.
+    pub sender: i32,
+}
+
+/// The newest notifications of a cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NotificationLog {
+    /// How many there have been.
+    pub count: u64,
+    /// Oldest first.
+    pub newest: Vec<Arc<Notification>>,
 }
 
 /// An entry of the catalog.
@@ -442,12 +506,15 @@ pub struct Relation {
     /// Its watermarks and retention period.
     #[serde(deserialize_with = "crate::codec::since::<13, _, _>", serialize_with = "crate::codec::added_in::<13, _, _>")]
     pub time: crate::plan::EventTime,
+    /// A table's constraints.
+    #[serde(deserialize_with = "crate::codec::since::<15, _, _>", serialize_with = "crate::codec::added_in::<15, _, _>")]
+    pub rules: TableRules,
 }
 
 impl Relation {
-    /// Whether it goes with its session.
-    pub fn is_temporary(&self) -> bool {
-        self.schema_name.starts_with(TEMPORARY)
+    /// The table that owns a sequence.
+    pub fn owning_table(&self) -> Option<ObjectId> {
+        self.sequence.as_ref()?.owner.as_ref().map(|(table, _)| *table)
     }
 
     /// The columns that have a watermark.
@@ -543,6 +610,15 @@ pub struct Catalog {
     /// Sources that are applying one transaction over several epochs. Queries and sinks over their tables wait.
     #[serde(deserialize_with = "crate::codec::since::<14, _, _>", serialize_with = "crate::codec::added_in::<14, _, _>")]
     pub incomplete: BTreeSet<ObjectId>,
+    /// Relations of open transactions. They run, but no name finds them.
+    #[serde(deserialize_with = "crate::codec::since::<15, _, _>", serialize_with = "crate::codec::added_in::<15, _, _>")]
+    pub staged: BTreeMap<ObjectId, Staging>,
+    /// By name, without the default one.
+    #[serde(deserialize_with = "crate::codec::since::<15, _, _>", serialize_with = "crate::codec::added_in::<15, _, _>")]
+    pub databases: BTreeMap<String, Database>,
+    /// What frontends pass on to their listeners.
+    #[serde(deserialize_with = "crate::codec::since::<15, _, _>", serialize_with = "crate::codec::added_in::<15, _, _>")]
+    pub notifications: NotificationLog,
 }
 
 impl Catalog {
@@ -553,7 +629,7 @@ impl Catalog {
 
     /// A visible relation by name (not one that is still being created).
     pub fn find(&self, schema_name: &str, name: &str) -> Option<&Arc<Relation>> {
-        self.relations.values().find(|r| r.schema_name == schema_name && r.name == name && self.is_visible(r.id))
+        self.find_any(schema_name, name).filter(|r| self.is_visible(r.id))
     }
 
     /// A visible relation by its name in a text, as `regclass` reads it: `orders`, `"Orders"`, `sales.orders`.
@@ -578,7 +654,7 @@ impl Catalog {
 
     /// Any relation by name, those being created included: names must be unique among all.
     pub fn find_any(&self, schema_name: &str, name: &str) -> Option<&Arc<Relation>> {
-        self.relations.values().find(|r| r.schema_name == schema_name && r.name == name)
+        self.relations.values().find(|r| r.name == name && r.schema_name == schema_name && !self.staged.contains_key(&r.id))
     }
 
     /// Whether readers may see the relation.
@@ -586,9 +662,9 @@ impl Catalog {
         self.jobs.get(&id.into()).is_none_or(|j| j.status != JobStatus::Creating)
     }
 
-    /// Indexes of a relation that can be read.
+    /// Indexes that can be read in the place of a relation.
     pub fn indexes(&self, of: ObjectId) -> impl Iterator<Item = &Arc<Relation>> {
-        self.relations.values().filter(move |r| r.index.as_ref().is_some_and(|i| i.table == of) && self.is_visible(r.id))
+        self.all_indexes(of).filter(|(_, index)| index.is_covering()).map(|(relation, _)| relation)
     }
 
     /// Relations that read the given one directly.

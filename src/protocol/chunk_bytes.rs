@@ -55,7 +55,13 @@ pub fn decode(bytes: impl Into<Buffer>) -> Result<Chunk> {
     Chunk::new(RecordBatch::try_new_with_options(schema, columns, &options)?, weights)
 }
 
-type Parts = (Vec<Vec<u8>>, Vec<Vec<u8>>);
+#[derive(serde::Serialize, serde::Deserialize)]
+struct Parts {
+    inserts: Vec<Vec<u8>>,
+    changes: Vec<Vec<u8>>,
+    #[serde(deserialize_with = "crate::codec::since::<15, _, _>", serialize_with = "crate::codec::added_in::<15, _, _>")]
+    generation: Option<u64>,
+}
 
 /// Bytes of the changes of a statement or transaction.
 pub fn encode_changes(changes: &[(ObjectId, DmlChanges)]) -> Result<Vec<u8>> {
@@ -66,16 +72,19 @@ pub fn encode_changes(changes: &[(ObjectId, DmlChanges)]) -> Result<Vec<u8>> {
         };
         chunks.iter().map(one).collect()
     };
-    let parts: Vec<(ObjectId, Parts)> =
-        changes.iter().map(|(id, c)| Ok((*id, (all(&c.inserts)?, all(&c.changes)?)))).collect::<Result<_>>()?;
-    codec::encode(&parts)
+    let parts =
+        changes.iter().map(|(id, c)| Ok((*id, Parts { inserts: all(&c.inserts)?, changes: all(&c.changes)?, generation: c.generation })));
+    codec::encode(&parts.collect::<Result<Vec<_>>>()?)
 }
 
 /// Reads what [`encode_changes`] wrote.
 pub fn decode_changes(bytes: &[u8]) -> Result<Vec<(ObjectId, DmlChanges)>> {
     let parts: Vec<(ObjectId, Parts)> = codec::decode(bytes)?;
     let all = |chunks: Vec<Vec<u8>>| chunks.into_iter().map(decode).collect::<Result<Vec<_>>>();
-    parts.into_iter().map(|(id, (inserts, changes))| Ok((id, DmlChanges { inserts: all(inserts)?, changes: all(changes)? }))).collect()
+    let whole = |parts: Parts| {
+        Ok::<_, Error>(DmlChanges { inserts: all(parts.inserts)?, changes: all(parts.changes)?, generation: parts.generation })
+    };
+    parts.into_iter().map(|(id, parts)| Ok((id, whole(parts)?))).collect()
 }
 
 #[cfg(test)]
@@ -109,7 +118,7 @@ mod tests {
 
     #[test]
     fn changes_survive_their_bytes() {
-        let changes = DmlChanges { inserts: vec![Chunk::append_only(batch(3))], changes: vec![] };
+        let changes = DmlChanges::new(vec![Chunk::append_only(batch(3))], vec![]);
         let bytes = encode_changes(&[(ObjectId(7), changes.clone())]).expect("encodes");
         let read = decode_changes(&bytes).expect("decodes");
         assert_eq!((read.len(), read[0].0, read[0].1.inserts[0].batch()), (1, ObjectId(7), changes.inserts[0].batch()));

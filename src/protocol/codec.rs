@@ -12,9 +12,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::cell::Cell;
 
 /// The newest version. All from 1 on are read.
-pub const VERSION: u8 = 14;
+pub const VERSION: u8 = 15;
 /// The oldest that is written: that of the previous release.
-const BASELINE: u8 = 10;
+pub const BASELINE: u8 = 10;
 /// Part of every error about an unknown, higher format version.
 pub const NEWER: &str = "was written by a newer release of Eddyline";
 

@@ -179,12 +179,46 @@ pub trait Keeper: Send + Sync + 'static {
     /// Names these locks at their node; `None`: there are none yet.
     fn number(&self) -> Option<u64>;
 
-    /// Locks rows of a table by their keys, or all of it. `waits`: as long as it takes; else only if all are free. Gives whether they are locked; whatever was
+    /// Locks something of a table. `waits`: as long as it takes; else only if all are free. Gives whether they are locked; whatever was
     /// changed under earlier locks can then be read here.
-    async fn lock(&mut self, table: ObjectId, keys: Option<&BinaryArray>, waits: bool) -> Result<bool>;
+    async fn lock(&mut self, table: ObjectId, lock: LockTarget<'_>, waits: bool) -> Result<bool>;
 
     /// As [`DmlSink::write`], under these locks and others of the same session. Their node holds them until the changes are visible.
     async fn write(&mut self, changes: Vec<(ObjectId, DmlChanges)>, others: Vec<u64>) -> Result<Written>;
+}
+
+/// What is locked of a table.
+#[derive(Clone, Copy, Debug)]
+pub enum LockTarget<'a> {
+    /// Rows by their table keys; `None`: all. Also takes [`DEFINITION_LOCK`] in shared mode.
+    Rows(Option<&'a BinaryArray>),
+    /// Names that the session has made up, in shared mode.
+    Shared(&'a BinaryArray),
+    /// The same in exclusive mode.
+    Exclusive(&'a BinaryArray),
+}
+
+/// The name that all writers of a table share. Whoever has it exclusively has no concurrent writer.
+pub const DEFINITION_LOCK: &[u8] = b"definition";
+
+/// Which DML statement.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub enum DmlKind {
+    Insert,
+    Update,
+    Delete,
+}
+
+impl DmlKind {
+    /// Its command tag.
+    pub fn command(self) -> &'static str {
+        match self {
+            DmlKind::Insert => "INSERT",
+            DmlKind::Update => "UPDATE",
+            DmlKind::Delete => "DELETE",
+        }
+    }
 }
 
 /// Where changes are: in an epoch that has yet to be committed.
@@ -203,6 +237,20 @@ pub struct DmlChanges {
     pub inserts: Vec<Chunk>,
     /// Weighted changes with all stored columns, the hidden row id included (deletes, and both halves of updates).
     pub changes: Vec<Chunk>,
+    /// If given, any other generation of the table's job refuses them.
+    pub generation: Option<u64>,
+}
+
+impl DmlChanges {
+    /// Changes for any generation.
+    pub fn new(inserts: Vec<Chunk>, changes: Vec<Chunk>) -> Self {
+        DmlChanges { inserts, changes, generation: None }
+    }
+
+    /// Whether there are none.
+    pub fn is_empty(&self) -> bool {
+        self.inserts.is_empty() && self.changes.is_empty()
+    }
 }
 
 /// Figures of running jobs, for the system catalog and the metrics; by job.

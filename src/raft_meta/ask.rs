@@ -88,6 +88,16 @@ pub enum Ask {
     AdvanceFence {
         compactions_below: u64,
     },
+    /// Needs codec version 15.
+    OpenGate {
+        token: u64,
+        jobs: BTreeSet<JobId>,
+        restarts: bool,
+    },
+    CloseGate {
+        token: u64,
+        changes: Option<Vec<CatalogChange>>,
+    },
 }
 
 /// An answer.
@@ -105,8 +115,10 @@ impl Ask {
     pub fn is_repeatable(&self) -> bool {
         match self {
             Ask::Remove { .. } | Ask::Create { .. } | Ask::Drop { .. } | Ask::Catalog { .. } | Ask::Compact { .. } => false,
+            Ask::CloseGate { changes, .. } => changes.is_none(),
             Ask::CancelCreate { .. }
             | Ask::Join { .. }
+            | Ask::OpenGate { .. }
             | Ask::RequestCheckpoint { .. }
             | Ask::Hasten { .. }
             | Ask::WaitCommitted { .. }
@@ -138,6 +150,8 @@ impl Ask {
             Ask::AdvanceFence { compactions_below } => (Event::AdvanceFence { ticket, compactions_below }, true),
             Ask::Confirm => (Event::Confirm { ticket }, true),
             Ask::Join { jobs } => (Event::Join { ticket, jobs }, true),
+            Ask::OpenGate { token, jobs, restarts } => (Event::OpenGate { ticket, token, jobs, restarts }, true),
+            Ask::CloseGate { token, changes } => (Event::CloseGate { ticket, token, changes }, true),
             Ask::RequestCheckpoint { job } => (Event::RequestCheckpoint { job }, false),
             Ask::Hasten { job } => (Event::Hasten { job }, false),
             Ask::WaitCommitted { job, generation, epoch } => (Event::WaitCommitted { ticket, job, generation, epoch }, true),

@@ -7,6 +7,7 @@
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::fence::Fence;
 use eddyline_protocol::node::NodeInfo;
+use eddyline_protocol::staging::Staging;
 use eddyline_protocol::{Catalog, FragmentGraph, JobStatus, Relation, Version, VersionDelta, codec};
 use eddyline_types::{DomainId, Epoch, Error, ErrorKind, JobId, NodeId, ObjectId, Result, SqlState};
 use prost::Message;
@@ -117,6 +118,19 @@ pub struct NewRelation {
     /// Those of its columns: they come and go with it.
     #[serde(deserialize_with = "eddyline_protocol::codec::since::<3, _, _>")]
     pub sequences: Vec<Relation>,
+    /// Given if it is created in a transaction.
+    #[serde(
+        deserialize_with = "eddyline_protocol::codec::since::<15, _, _>",
+        serialize_with = "eddyline_protocol::codec::added_in::<15, _, _>"
+    )]
+    pub staging: Option<Staging>,
+}
+
+impl NewRelation {
+    /// A relation without sequences that is created outside a transaction.
+    pub fn new(relation: Relation, graph: Option<FragmentGraph>, parallelism: u32) -> Self {
+        NewRelation { relation, graph, parallelism, sequences: Vec::new(), staging: None }
+    }
 }
 
 /// A domain's checkpoint.
@@ -133,6 +147,12 @@ pub struct EpochCommit {
     /// The jobs with their generations: see [`crate::state::MetaState::generations`].
     #[serde(deserialize_with = "eddyline_protocol::codec::since::<6, _, _>")]
     pub generations: Vec<(JobId, u64)>,
+    /// Catalog changes of a transaction whose rows are in this checkpoint: both are committed, or neither.
+    #[serde(
+        deserialize_with = "eddyline_protocol::codec::since::<15, _, _>",
+        serialize_with = "eddyline_protocol::codec::added_in::<15, _, _>"
+    )]
+    pub changes: Vec<CatalogChange>,
 }
 
 /// What a change answered.
@@ -178,6 +198,8 @@ pub enum RefusalCode {
     Deposed,
     InvalidGrant,
     Fenced,
+    DuplicateDatabase,
+    UndefinedDatabase,
 }
 
 impl Refusal {
@@ -198,6 +220,8 @@ impl Refusal {
             RefusalCode::NotReady => Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, &self.message),
             RefusalCode::Changed => Error::new(ErrorKind::Conflict, SqlState::SERIALIZATION_FAILURE, &self.message),
             RefusalCode::Deposed | RefusalCode::Fenced => Error::unavailable(&self.message),
+            RefusalCode::DuplicateDatabase => Error::user(SqlState("42P04"), &self.message),
+            RefusalCode::UndefinedDatabase => Error::user(SqlState::INVALID_CATALOG_NAME, &self.message),
             RefusalCode::InvalidGrant => Error::user(SqlState("0LP01"), &self.message),
             RefusalCode::Stale | RefusalCode::BrokenGraph => Error::internal(&self.message),
         };

@@ -1,6 +1,6 @@
 //! Meta: decides, durably. Catalog, DDL, barrier coordination, commits.
 //!
-//! Reading order: [`command`] and [`state`] (the replicated state machine, pure), [`epochs`] and [`placement`] (pure helpers),
+//! Reading order: [`command`], [`state`] and `transactions` (the replicated state machine, pure), [`epochs`] and [`placement`] (pure helpers),
 //! [`coordinator`] (the barrier loops and DDL as `step(event) -> effects`, pure), `driver` (performs effects), `raft` (the sole home
 //! of openraft: log, snapshots, network), `lock`, and [`meta`], the handle that everybody else uses. [`cluster`]: the same over several nodes.
 //!
@@ -11,10 +11,12 @@ pub mod ask;
 pub mod cluster;
 pub mod command;
 pub mod coordinator;
+mod databases;
 mod driver;
 pub mod epochs;
 mod lock;
 pub mod meta;
+mod objects;
 pub mod placement;
 mod raft;
 mod replace;
@@ -24,6 +26,7 @@ pub mod status;
 mod subscriptions;
 #[cfg(test)]
 mod testing;
+mod transactions;
 mod types;
 
 pub use coordinator::CoordinatorConfig;
@@ -31,3 +34,4 @@ pub use driver::VersionSink;
 pub use meta::{Membership, Meta, MetaConfig};
 pub use raft::{RaftService, RaftSettings};
 pub use status::{BarrierRecord, DomainStatus, MetaStatus};
+pub use transactions::draft;

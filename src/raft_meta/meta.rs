@@ -16,7 +16,7 @@ use eddyline_env::{clock, spawn};
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::control::{Executor, ExecutorEvent};
 use eddyline_protocol::node::{NodeInfo, Role};
-use eddyline_protocol::{Catalog, FragmentGraph, Frontiers, Relation, Version, VersionDelta, codec};
+use eddyline_protocol::{Catalog, Frontiers, Version, VersionDelta, codec};
 use eddyline_rpc::Transport;
 use eddyline_types::{Epoch, Error, ErrorKind, JobId, NodeId, ObjectId, Result, SqlState};
 use futures::stream::FuturesUnordered;
@@ -372,18 +372,13 @@ impl Meta {
     /// not stop the job). The relation's number is ignored; its `table` and all numbers in the graph are local, relation 0 is the new one.
     /// Errors: 42P07 for a taken name, 42P01 if something it reads is gone, or what made the job fail.
     /// `token`: any number that no other CREATE has at the moment, for [`Meta::cancel_create`].
-    /// `sequences` belong to it: their owner is the new relation.
-    pub async fn create(
-        &self,
-        token: u64,
-        relation: Relation,
-        graph: Option<FragmentGraph>,
-        sequences: Vec<Relation>,
-        shards: u32,
-    ) -> Result<ObjectId> {
-        let parallelism = if shards == 0 { self.inner.config.parallelism } else { shards };
-        self.check_codec(&relation)?;
-        let new = Box::new(NewRelation { relation, graph, parallelism, sequences });
+    /// A parallelism of 0 is the default one.
+    pub async fn create(&self, token: u64, mut new: NewRelation) -> Result<ObjectId> {
+        if new.parallelism == 0 {
+            new.parallelism = self.inner.config.parallelism;
+        }
+        self.check_codec(&new)?;
+        let new = Box::new(new);
         match self.ask(Ask::Create { token, new }, None).await? {
             Reply::Created(id) => Ok(id),
             _ => Err(wrong_answer()),
@@ -391,13 +386,36 @@ impl Meta {
     }
 
     /// Refuses a definition that a node of an earlier release could not read.
-    fn check_codec(&self, relation: &Relation) -> Result<()> {
-        if self.state().codec < 12 && relation.columns.iter().any(|column| column.declared.is_some()) {
-            return Err(Error::unavailable(
-                "user-defined types and time precisions need every node in eddy_catalog.nodes upgraded or removed",
-            ));
+    fn check_codec(&self, definition: &impl serde::Serialize) -> Result<()> {
+        let enabled = self.state().codec.max(codec::BASELINE);
+        if !self.is_alone() && enabled < codec::VERSION && codec::encode(definition)?[0] > enabled {
+            return Err(Error::unavailable("this statement needs every node in eddy_catalog.nodes upgraded or removed"));
         }
         Ok(())
+    }
+
+    /// Whether every node runs this release.
+    pub fn is_upgraded(&self) -> bool {
+        self.is_alone() || self.state().codec >= codec::VERSION
+    }
+
+    /// The shards that a job has unless it says otherwise.
+    pub fn parallelism(&self) -> u32 {
+        self.inner.config.parallelism
+    }
+
+    /// Holds back the checkpoints of the jobs' domain for [`Meta::close_gate`]. Returns the generations for which rows are to be written.
+    pub async fn open_gate(&self, token: u64, jobs: BTreeSet<JobId>, restarts: bool) -> Result<Vec<(JobId, u64)>> {
+        self.check_codec(&CatalogChange::Batch(Vec::new()))?;
+        match self.ask(Ask::OpenGate { token, jobs, restarts }, None).await? {
+            Reply::Generations(generations) => Ok(generations),
+            _ => Err(wrong_answer()),
+        }
+    }
+
+    /// Commits what was written since the gate opened together with catalog changes; without any, rolls it back.
+    pub async fn close_gate(&self, token: u64, changes: Option<Vec<CatalogChange>>) -> Result<()> {
+        self.ask(Ask::CloseGate { token, changes }, None).await.map(drop)
     }
 
     /// Ends a CREATE, which then fails and leaves nothing behind, unless it is all but done.
@@ -412,13 +430,8 @@ impl Meta {
     }
 
     /// Changes the catalog where no shard has to take part.
-    pub async fn change_catalog(&self, mut change: CatalogChange) -> Result<()> {
-        if let CatalogChange::SetParallelism { shards: shards @ 0, .. } = &mut change {
-            *shards = self.inner.config.parallelism;
-        }
-        if let CatalogChange::AlterTable { relation, .. } = &change {
-            self.check_codec(relation)?;
-        }
+    pub async fn change_catalog(&self, change: CatalogChange) -> Result<()> {
+        self.check_codec(&change)?;
         self.ask(Ask::Catalog { change: Box::new(change) }, Some(Duration::from_secs(60))).await.map(drop)
     }
 

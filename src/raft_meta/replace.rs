@@ -2,8 +2,8 @@
 
 use crate::command::{Outcome, Refusal, RefusalCode};
 use crate::state::MetaState;
-use eddyline_protocol::Relation;
 use eddyline_protocol::rights::Object;
+use eddyline_protocol::{Catalog, Relation};
 use eddyline_types::ObjectId;
 use std::sync::Arc;
 
@@ -24,24 +24,34 @@ impl MetaState {
         let catalog = self.change_catalog();
         for (old_id, new_id) in pairs {
             let (Some(old), Some(new)) = (catalog.relations.get(old_id).cloned(), catalog.relations.get(new_id).cloned()) else { continue };
-            let named = |relation: &Relation, as_it: &Relation| Relation {
-                schema_name: as_it.schema_name.clone(),
-                name: as_it.name.clone(),
-                owner: old.owner.clone(),
-                ..relation.clone()
-            };
-            catalog.relations.insert(*old_id, Arc::new(named(&old, &new)));
-            catalog.relations.insert(*new_id, Arc::new(named(&new, &old)));
-            match catalog.grants.remove(&Object::Relation(*old_id)) {
-                Some(rights) => drop(catalog.grants.insert(Object::Relation(*new_id), rights)),
-                None => drop(catalog.grants.remove(&Object::Relation(*new_id))),
+            hand_over(catalog, *old_id, *new_id);
+            for (id, other) in [(old_id, &new), (new_id, &old)] {
+                if let Some(relation) = catalog.relations.get_mut(id).map(Arc::make_mut) {
+                    (relation.schema_name, relation.name) = (other.schema_name.clone(), other.name.clone());
+                }
             }
-            let is_there = |column: &Option<String>| column.as_ref().is_none_or(|name| new.columns.iter().any(|c| c.name == *name));
-            let comments = catalog.comments.iter().filter(|((of, column), _)| of == old_id && is_there(column));
-            let comments: Vec<_> = comments.map(|((_, column), text)| ((*new_id, column.clone()), text.clone())).collect();
-            catalog.comments.retain(|(of, _), _| of != old_id);
-            catalog.comments.extend(comments);
         }
         Ok(Outcome::Done)
+    }
+}
+
+/// Gives a relation the owner, rights, comments, sequences and referencing foreign keys of its predecessor.
+pub(crate) fn hand_over(catalog: &mut Catalog, old: ObjectId, new: ObjectId) {
+    let Some((owner, heir)) = catalog.relations.get(&old).map(|r| r.owner.clone()).zip(catalog.relations.get_mut(&new)) else { return };
+    Arc::make_mut(heir).owner = owner;
+    let heir = heir.clone();
+    match catalog.grants.remove(&Object::Relation(old)) {
+        Some(rights) => drop(catalog.grants.insert(Object::Relation(new), rights)),
+        None => drop(catalog.grants.remove(&Object::Relation(new))),
+    }
+    let is_there = |column: &Option<String>| column.as_ref().is_none_or(|name| heir.has_commented(name));
+    let comments = catalog.comments.iter().filter(|((of, column), _)| *of == old && is_there(column));
+    let comments: Vec<_> = comments.map(|((_, column), text)| ((new, column.clone()), text.clone())).collect();
+    catalog.comments.retain(|(of, _), _| *of != old);
+    catalog.comments.extend(comments);
+    let names_old = |r: &Relation| r.owning_table() == Some(old) || r.rules.foreign_keys.iter().any(|key| key.parent == old);
+    for relation in catalog.relations.values_mut().filter(|r| r.id != old && names_old(r)).map(Arc::make_mut) {
+        relation.sequence.iter_mut().flat_map(|sequence| &mut sequence.owner).for_each(|(table, _)| *table = new);
+        relation.rules.foreign_keys.iter_mut().filter(|key| key.parent == old).for_each(|key| key.parent = new);
     }
 }

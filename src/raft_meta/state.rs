@@ -4,14 +4,10 @@
 //! applied the same log are equal byte by byte. Every refusal leaves the state as it was.
 
 use crate::command::{Change, Command, EpochCommit, NewRelation, Outcome, Refusal, RefusalCode};
-use eddyline_protocol::catalog::{CatalogChange, secret_reference};
 use eddyline_protocol::node::{NodeInfo, Role};
 use eddyline_protocol::plan::NextIds;
 use eddyline_protocol::rights::Object;
-use eddyline_protocol::sequence::Sequence;
-use eddyline_protocol::{
-    Catalog, ColumnDef, FragmentGraph, Frontier, Frontiers, Job, JobStatus, Relation, Version, VersionDelta, catalog::DEFAULT_SCHEMA, codec,
-};
+use eddyline_protocol::{Catalog, Frontier, Frontiers, Job, JobStatus, Relation, Version, VersionDelta, catalog::DEFAULT_SCHEMA, codec};
 use eddyline_types::{Epoch, JobId, NodeId, ObjectId, Result, TableId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -124,13 +120,18 @@ impl MetaState {
 
     fn apply_change(&mut self, change: &Change) -> Result<Outcome, Refusal> {
         match change {
-            Change::CreateRelation(new) => crate::types::check_columns(&self.catalog, &new.relation).and_then(|()| self.create(new)),
+            Change::CreateRelation(new) => self.create(new),
             Change::SetJobStatus { jobs, status } => {
                 self.set_status(jobs, status);
                 Ok(Outcome::Done)
             }
             Change::DropRelations { ids } => self.drop_relations(ids),
-            Change::CommitEpoch(commit) => self.commit_epoch(commit),
+            Change::CommitEpoch(commit) if commit.changes.is_empty() => self.commit_epoch(commit),
+            Change::CommitEpoch(commit) => {
+                let mut next = self.clone();
+                next.commit_epoch(commit)?;
+                next.apply_all(&commit.changes).inspect(|_| *self = next)
+            }
             Change::CommitCompaction { delta } => self.commit_compaction(delta),
             Change::AdvanceFence(fence) => {
                 self.version = Arc::new(self.version.fenced(fence));
@@ -144,11 +145,11 @@ impl MetaState {
                 (self.catalog, self.version) = (Arc::new(new.catalog.clone()), Arc::new(new.version.clone()));
                 Ok(Outcome::Done)
             }
-            Change::Catalog(change) => crate::types::check_change(&self.catalog, change).and_then(|()| self.change_objects(change)),
+            Change::Catalog(change) => self.change_objects(change),
             Change::Register { node, info } => self.register(*node, info),
             Change::Restore { state, cluster, key } => self.restore(state, *cluster, key),
             Change::Remove { node } => match self.nodes.remove(node) {
-                Some(_) => Ok(Outcome::Done),
+                Some(_) => self.discard(|staging| staging.node == *node),
                 None => Err(Refusal::new(RefusalCode::UndefinedObject, format!("there is no node {node}"))),
             },
             Change::Lead { node } => {
@@ -191,7 +192,7 @@ impl MetaState {
         let (commands, leads, leader) = (self.commands.max(old.commands), self.leads.max(old.leads) + 1, self.leader);
         // Its nodes are not those of the new one.
         *self = MetaState { commands, leads, leader, cluster, key: key.to_vec(), nodes: BTreeMap::new(), last_node: 0, ..old };
-        Ok(Outcome::Done)
+        self.discard(|_| true)
     }
 
     fn register(&mut self, node: Option<NodeId>, info: &NodeInfo) -> Result<Outcome, Refusal> {
@@ -214,18 +215,14 @@ impl MetaState {
 
     fn create(&mut self, new: &NewRelation) -> Result<Outcome, Refusal> {
         let mut relation = new.relation.clone();
-        if !self.catalog.schemas.contains(&relation.schema_name) {
-            return Err(Refusal::new(RefusalCode::UndefinedSchema, format!("schema \"{}\" does not exist", relation.schema_name)));
-        }
-        for new in std::iter::once(&relation).chain(&new.sequences) {
-            if self.catalog.find_any(&new.schema_name, &new.name).is_some() {
-                return Err(Refusal::new(RefusalCode::DuplicateTable, format!("relation \"{}\" already exists", new.name)));
-            }
-        }
         for id in &relation.depends_on {
             self.check_readable(*id)?;
         }
+        if new.staging.is_none() {
+            std::iter::once(&relation).chain(&new.sequences).try_for_each(|new| self.check_place(new))?;
+        }
         let id = ObjectId(self.next_object);
+        relation.rules.foreign_keys.iter_mut().filter(|key| key.parent == ObjectId(0)).for_each(|key| key.parent = id);
         relation.id = id;
         let mut job = None;
         if let Some(graph) = &new.graph {
@@ -243,8 +240,11 @@ impl MetaState {
         }
         let first_sequence = self.next_object + 1;
         self.next_object = first_sequence + new.sequences.len() as u32;
+        let ids = (id.0..self.next_object).map(ObjectId);
         let catalog = self.change_catalog();
-        if let Some(rights) = catalog.rights_of_new(&relation) {
+        if let Some(staging) = &new.staging {
+            catalog.staged.extend(ids.map(|id| (id, staging.clone())));
+        } else if let Some(rights) = catalog.rights_of_new(&relation) {
             catalog.grants.insert(Object::Relation(id), rights);
         }
         catalog.relations.insert(id, Arc::new(relation));
@@ -296,20 +296,30 @@ impl MetaState {
         }
     }
 
-    fn drop_relations(&mut self, ids: &[ObjectId]) -> Result<Outcome, Refusal> {
-        let ids: BTreeSet<ObjectId> = ids.iter().copied().collect();
+    /// Staged relations that depend on them go too: their transactions will fail.
+    pub(crate) fn drop_relations(&mut self, ids: &[ObjectId]) -> Result<Outcome, Refusal> {
+        let mut ids: BTreeSet<ObjectId> = ids.iter().copied().collect();
+        // What depends on another has the greater number.
+        for staged in self.catalog.staged.keys().filter_map(|id| self.catalog.relations.get(id)) {
+            if staged.depends_on.iter().any(|on| ids.contains(on)) {
+                ids.insert(staged.id);
+            }
+        }
         for id in &ids {
             let Some(relation) = self.catalog.relations.get(id) else {
                 return Err(Refusal::new(RefusalCode::UndefinedTable, format!("relation with number {id} does not exist")));
             };
-            let dependents: Vec<&Arc<Relation>> = self.catalog.dependents(*id).filter(|d| !ids.contains(&d.id)).collect();
+            let all = self.catalog.dependents(*id).chain(self.catalog.referencing(*id).map(|(child, _)| child));
+            let dependents: Vec<&Arc<Relation>> = all.filter(|d| !ids.contains(&d.id)).collect();
             if !dependents.is_empty() {
                 return Err(dependents_refusal(relation, &dependents));
             }
         }
+        let is_owned = |r: &&Arc<Relation>| r.owning_table().is_some_and(|table| ids.contains(&table));
+        let owned: Vec<ObjectId> = self.catalog.relations.values().filter(is_owned).map(|r| r.id).collect();
+        ids.extend(owned);
         let catalog = self.change_catalog();
-        let is_owned = |r: &Relation| r.sequence.as_ref().and_then(|s| s.owner.as_ref()).is_some_and(|(table, _)| ids.contains(table));
-        catalog.relations.retain(|_, r| !is_owned(r));
+        catalog.staged.retain(|id, _| !ids.contains(id));
         catalog.followed.retain(|relation, _| !ids.contains(relation));
         catalog.incomplete.retain(|source| !ids.contains(source));
         catalog.comments.retain(|(relation, _), _| !ids.contains(relation));
@@ -387,213 +397,6 @@ impl MetaState {
         }
     }
 
-    fn change_objects(&mut self, change: &CatalogChange) -> Result<Outcome, Refusal> {
-        let duplicate = |kind: &str, name: &str| Refusal::new(RefusalCode::DuplicateObject, format!("{kind} \"{name}\" already exists"));
-        let undefined = |kind: &str, name: &str| Refusal::new(RefusalCode::UndefinedObject, format!("{kind} \"{name}\" does not exist"));
-        let catalog = &self.catalog;
-        match change {
-            CatalogChange::CreateSchema(name) if catalog.schemas.contains(name) => return Err(duplicate("schema", name)),
-            CatalogChange::DropSchema(name) => {
-                if !catalog.schemas.contains(name) {
-                    return Err(Refusal::new(RefusalCode::UndefinedSchema, format!("schema \"{name}\" does not exist")));
-                }
-                if let Some(relation) = catalog.relations.values().find(|r| r.schema_name == *name) {
-                    let message = format!("cannot drop schema {name} because other objects depend on it");
-                    let mut refusal = Refusal::new(RefusalCode::DependentObjects, message);
-                    refusal.detail = Some(format!("{} {} is in it", relation.kind.name(), relation.name));
-                    return Err(refusal);
-                }
-            }
-            CatalogChange::SetSecret(name, _, replace) if catalog.secrets.contains_key(name) != *replace => {
-                return Err(if *replace { undefined("secret", name) } else { duplicate("secret", name) });
-            }
-            CatalogChange::DropSecret(name) => {
-                if !catalog.secrets.contains_key(name) {
-                    return Err(undefined("secret", name));
-                }
-                let reference = secret_reference(name);
-                let uses = |options: &BTreeMap<String, String>| options.values().any(|v| *v == reference);
-                let relation =
-                    catalog.relations.values().find(|r| r.spec.as_ref().is_some_and(|s| uses(&s.options) || uses(&s.encode_options)));
-                let user = relation.map(|r| format!("{} {}", r.kind.name(), r.name));
-                let connection =
-                    || catalog.connections.iter().find(|(_, c)| uses(&c.options)).map(|(name, _)| format!("connection {name}"));
-                if let Some(user) = user.or_else(connection) {
-                    let message = format!("cannot drop secret {name} because other objects depend on it");
-                    let mut refusal = Refusal::new(RefusalCode::DependentObjects, message);
-                    refusal.detail = Some(format!("{user} uses it"));
-                    return Err(refusal);
-                }
-            }
-            CatalogChange::CreateConnection(name, _) if catalog.connections.contains_key(name) => {
-                return Err(duplicate("connection", name));
-            }
-            CatalogChange::DropConnection(name) if !catalog.connections.contains_key(name) => return Err(undefined("connection", name)),
-            CatalogChange::Configure { relation, .. } if catalog.relations.get(relation).is_none_or(|r| r.spec.is_none()) => {
-                return Err(Refusal::new(RefusalCode::UndefinedTable, format!("relation with number {relation} does not exist")));
-            }
-            CatalogChange::Rename { relation, name, .. } => {
-                let Some(known) = catalog.relations.get(relation) else {
-                    return Err(Refusal::new(RefusalCode::UndefinedTable, format!("relation with number {relation} does not exist")));
-                };
-                if catalog.find_any(&known.schema_name, name).is_some() {
-                    return Err(Refusal::new(RefusalCode::DuplicateTable, format!("relation \"{name}\" already exists")));
-                }
-            }
-            CatalogChange::SetParallelism { relation, .. } if !catalog.jobs.contains_key(&JobId::from(*relation)) => {
-                return Err(Refusal::new(RefusalCode::UndefinedTable, format!("relation with number {relation} does not exist")));
-            }
-            CatalogChange::SetRole { name, verifier, replace, options } => {
-                return self.set_role(name, verifier.as_deref(), *replace, *options);
-            }
-            CatalogChange::DropRoles(names) => return self.drop_roles(names),
-            CatalogChange::Grant { is_given, rights, roles } => return self.grant(*is_given, rights, roles),
-            CatalogChange::SetMembers { is_given, roles, members } => return self.set_members(*is_given, roles, members),
-            CatalogChange::SetOwner { object, owner } => return self.set_owner(object, owner),
-            CatalogChange::CreateToken(name, token) => return self.create_token(name, token),
-            CatalogChange::DropToken(name) => return self.drop_token(name),
-            CatalogChange::GrantLater { is_given, on, rights, roles } => return self.grant_later(*is_given, on, rights, roles),
-            CatalogChange::SetSequence { relation, from, to } => return self.set_sequence(*relation, from, to),
-            CatalogChange::AlterTable { relation, graph, from } => return self.alter_table(relation, graph.as_deref(), from),
-            CatalogChange::Follow { relation, now_ms, until_ms } => return self.follow(*relation, *now_ms, *until_ms),
-            CatalogChange::Swap { pairs } => return self.swap(pairs),
-            CatalogChange::SetCursor { relation, cursor, epoch } => return self.set_cursor(*relation, cursor, *epoch),
-            CatalogChange::Comment { relation, .. } if !catalog.relations.contains_key(relation) => {
-                return Err(Refusal::new(RefusalCode::UndefinedTable, format!("relation with number {relation} does not exist")));
-            }
-            _ => {}
-        }
-        let catalog = self.change_catalog();
-        match change.clone() {
-            CatalogChange::SetSequence { .. }
-            | CatalogChange::AlterTable { .. }
-            | CatalogChange::SetRole { .. }
-            | CatalogChange::DropRoles(_)
-            | CatalogChange::Grant { .. }
-            | CatalogChange::SetMembers { .. }
-            | CatalogChange::CreateToken(..)
-            | CatalogChange::DropToken(_)
-            | CatalogChange::GrantLater { .. }
-            | CatalogChange::SetCursor { .. }
-            | CatalogChange::Follow { .. }
-            | CatalogChange::Swap { .. }
-            | CatalogChange::SetOwner { .. } => {}
-            CatalogChange::Comment { relation, column, text: Some(text) } => drop(catalog.comments.insert((relation, column), text)),
-            CatalogChange::Comment { relation, column, text: None } => drop(catalog.comments.remove(&(relation, column))),
-            CatalogChange::SetParallelism { relation, shards } => {
-                if let Some(job) = catalog.jobs.get_mut(&JobId::from(relation)) {
-                    Arc::make_mut(job).parallelism = shards;
-                }
-            }
-            CatalogChange::SetIncomplete { source, is_incomplete: true } => {
-                catalog.incomplete.extend(catalog.relations.get(&source).map(|r| r.id))
-            }
-            CatalogChange::SetIncomplete { source, is_incomplete: false } => drop(catalog.incomplete.remove(&source)),
-            CatalogChange::AddLabel { relation, labels } => catalog.set_labels(relation, &labels),
-            CatalogChange::CreateSchema(name) => catalog.schemas.push(name),
-            CatalogChange::DropSchema(name) => {
-                catalog.schemas.retain(|s| *s != name);
-                catalog.schema_owners.remove(&name);
-                catalog.later.retain(|later, _| later.schema.as_ref() != Some(&name));
-            }
-            CatalogChange::SetSecret(name, mut secret, _) => {
-                // Who changes a secret does not take it over.
-                if let Some(known) = catalog.secrets.remove(&name) {
-                    secret.owner = known.owner;
-                }
-                catalog.secrets.insert(name, secret);
-            }
-            CatalogChange::DropSecret(name) => drop(catalog.secrets.remove(&name)),
-            CatalogChange::CreateConnection(name, connection) => drop(catalog.connections.insert(name, connection)),
-            CatalogChange::DropConnection(name) => drop(catalog.connections.remove(&name)),
-            CatalogChange::Configure { relation, options, definition } => configure(catalog, relation, options, definition),
-            CatalogChange::Rename { relation, name, texts } => {
-                if let Some(relation) = catalog.relations.get_mut(&relation) {
-                    Arc::make_mut(relation).name = name;
-                }
-                for (id, query, definition) in texts {
-                    if let Some(relation) = catalog.relations.get_mut(&id).map(Arc::make_mut) {
-                        (relation.query, relation.definition) = (query, definition);
-                    }
-                }
-            }
-        }
-        catalog.forget_rights();
-        Ok(Outcome::Done)
-    }
-
-    /// What is bound names a sequence by its number and looks at nothing of it: the catalog keeps its version.
-    fn set_sequence(&mut self, id: ObjectId, from: &Sequence, to: &Sequence) -> Result<Outcome, Refusal> {
-        let known = self.catalog.relations.get(&id).and_then(|r| r.sequence.as_ref());
-        let Some(known) = known else {
-            return Err(Refusal::new(RefusalCode::UndefinedTable, "the sequence does not exist any more"));
-        };
-        if known != from {
-            return Err(Refusal::new(RefusalCode::Changed, "the sequence was changed at the same time"));
-        }
-        if let Some(relation) = Arc::make_mut(&mut self.catalog).relations.get_mut(&id) {
-            Arc::make_mut(relation).sequence = Some(to.clone());
-        }
-        Ok(Outcome::Done)
-    }
-
-    /// Other columns for a table. Whoever is created from now on has a larger number than `next_object`, and knows them as they are now.
-    fn alter_table(&mut self, new: &Relation, graph: Option<&FragmentGraph>, from: &[ColumnDef]) -> Result<Outcome, Refusal> {
-        let changed = || Refusal::new(RefusalCode::Changed, format!("table \"{}\" was altered at the same time", new.name));
-        let known = self.catalog.relations.get(&new.id).filter(|r| r.columns == from).ok_or_else(changed)?;
-        // A source has no job.
-        let job = self.catalog.jobs.get(&new.id.into()).cloned();
-        let graph = match graph {
-            Some(graph) => {
-                let (mut graph, job) = (graph.clone(), job.ok_or_else(changed)?);
-                if !graph.take_over(job.id, &job.graph, |upstream| self.catalog.output_of(upstream)) {
-                    let mut refusal = Refusal::new(RefusalCode::NotReady, format!("table \"{}\" cannot be altered", new.name));
-                    refusal.detail = Some("Its plan was made by an older version and has other parts.".into());
-                    refusal.hint = Some("Create another table with these columns, and INSERT INTO .. SELECT.".into());
-                    return Err(refusal);
-                }
-                Some(Arc::new(graph))
-            }
-            None => None,
-        };
-        let now = ObjectId(self.next_object);
-        let mut altered = Relation { name: known.name.clone(), schema_name: known.schema_name.clone(), table: known.table, ..new.clone() };
-        for (until, _) in altered.columns.iter_mut().flat_map(|c| &mut c.history).filter(|(until, _)| until.0 == 0) {
-            *until = now;
-        }
-        let renamed: Vec<(String, Option<String>)> = from
-            .iter()
-            .zip(&altered.columns)
-            .filter(|(old, new)| old.name != new.name)
-            .map(|(old, new)| (old.name.clone(), Some(new.name.clone()).filter(|_| !new.hidden)))
-            .collect();
-        let catalog = self.change_catalog();
-        for (old, new_name) in renamed {
-            if let Some(comment) = catalog.comments.remove(&(new.id, Some(old.clone())))
-                && let Some(name) = &new_name
-            {
-                catalog.comments.insert((new.id, Some(name.clone())), comment);
-            }
-            catalog.relations.retain(|_, r| {
-                let mut owner = r.sequence.as_ref().and_then(|s| s.owner.clone());
-                let Some((table, column)) = owner.as_mut().filter(|(table, column)| *table == new.id && *column == old) else {
-                    return true;
-                };
-                let Some(name) = &new_name else { return false };
-                (*table, *column) = (new.id, name.clone());
-                if let Some(sequence) = &mut Arc::make_mut(r).sequence {
-                    sequence.owner = owner;
-                }
-                true
-            });
-        }
-        catalog.relations.insert(new.id, Arc::new(altered));
-        if let (Some(graph), Some(job)) = (graph, catalog.jobs.get_mut(&new.id.into())) {
-            Arc::make_mut(job).graph = graph;
-        }
-        Ok(Outcome::Done)
-    }
-
     fn committed(&self, table: TableId) -> Epoch {
         self.version.committed.get(&table).copied().unwrap_or(Epoch::ZERO)
     }
@@ -615,21 +418,6 @@ impl MetaState {
                 true
             }
             None => false,
-        }
-    }
-}
-
-/// Other options for a connector, wherever it runs.
-fn configure(catalog: &mut Catalog, id: ObjectId, options: BTreeMap<String, String>, definition: String) {
-    let Some(relation) = catalog.relations.get_mut(&id).map(Arc::make_mut) else { return };
-    relation.definition = definition;
-    let Some(spec) = &mut relation.spec else { return };
-    spec.options = options;
-    let spec = spec.clone();
-    for job in catalog.jobs.values_mut() {
-        let mut graph = job.graph.as_ref().clone();
-        if graph.configure(id, &spec) {
-            Arc::make_mut(job).graph = Arc::new(graph);
         }
     }
 }

@@ -1,12 +1,12 @@
 //! The serving engine's handle.
 
-use crate::dml::{DmlRequest, DmlRows};
 use crate::feed::Feeds;
-use crate::locks::RowLocks;
 use crate::lookup::{self, PointRead};
 use crate::pin::{ClusterView, Freshness, ReadPoint};
 use crate::query::{self, QueryRows, QueryRun, States};
 use crate::system::{SystemSchemas, SystemState};
+use crate::write::locks::RowLocks;
+use crate::write::rows::{DmlRequest, DmlRows};
 use arrow::array::RecordBatch;
 use datafusion::execution::memory_pool::{FairSpillPool, MemoryConsumer, MemoryReservation, TrackConsumersPool};
 use datafusion::execution::runtime_env::{RuntimeEnv, RuntimeEnvBuilder};
@@ -72,6 +72,11 @@ impl Serving {
         ReadPoint::pin(self.inner.view.as_ref(), &self.inner.store, relations, freshness)
     }
 
+    /// The same with a transaction's catalog.
+    pub fn pin_in(&self, view: &dyn ClusterView, relations: &[ObjectId], freshness: Freshness) -> Result<ReadPoint> {
+        ReadPoint::pin(view, &self.inner.store, relations, freshness)
+    }
+
     /// Starts a query at a pinned point.
     pub async fn query(&self, point: &ReadPoint, run: QueryRun<'_>) -> Result<QueryRows> {
         query::run(&self.inner.states, point, run).await
@@ -84,12 +89,12 @@ impl Serving {
 
     /// Computes the rows that a DML statement writes.
     pub async fn compute_dml(&self, point: &ReadPoint, request: DmlRequest<'_>) -> Result<DmlRows> {
-        crate::dml::compute(self, point, request, self.inner.config.dml_bytes).await
+        crate::write::rows::compute(self, point, request, self.inner.config.dml_bytes).await
     }
 
-    /// The rows that an INSERT would write, all columns of a table with a key.
+    /// The rows of a statement's query, as their columns store them.
     pub async fn new_rows(&self, point: &ReadPoint, request: &DmlRequest<'_>) -> Result<RecordBatch> {
-        Ok(crate::dml::all_rows(self, point, request, self.inner.config.dml_bytes).await?.0)
+        Ok(crate::write::rows::all_rows(self, point, request, self.inner.config.dml_bytes).await?.0)
     }
 
     /// Where rows are read.

@@ -4,7 +4,8 @@
 //! domain is rolled back, and superseded rows when a version is installed; in both cases the frontiers change too. So a pin reads the frontiers before
 //! and after it takes the snapshot, and starts again if those of the relations that it is for are not the same.
 
-use crate::changes::Changes;
+use crate::write::changes::Changes;
+use crate::write::reads::ReadLog;
 use eddyline_protocol::{Catalog, Frontier, Frontiers, Relation, TableDesc};
 use eddyline_store::{Snapshot, Store};
 use eddyline_types::{Epoch, Error, JobId, ObjectId, Result};
@@ -22,7 +23,7 @@ pub fn is_incomplete(error: &Error) -> bool {
 }
 
 /// What exists and how far it is, as meta publishes it.
-pub trait ClusterView: Send + Sync + 'static {
+pub trait ClusterView: Send + Sync {
     /// What exists now.
     fn catalog(&self) -> Arc<Catalog>;
 
@@ -49,6 +50,11 @@ pub struct ReadPoint {
     snapshot: Snapshot,
     freshness: Freshness,
     changes: Changes,
+    /// For a transaction's snapshot: the relations that it has created since, and where they are read.
+    newer: Option<Arc<(Vec<ObjectId>, ReadPoint)>>,
+    log: Option<Arc<ReadLog>>,
+    /// The changes, and the deletion of rows that others have locked.
+    unlocked: Option<Changes>,
 }
 
 impl ReadPoint {
@@ -62,7 +68,16 @@ impl ReadPoint {
             let same = Arc::ptr_eq(&before, &after)
                 || relations.iter().all(|r| before.jobs.get(&JobId::from(*r)) == after.jobs.get(&JobId::from(*r)));
             if same {
-                return Ok(ReadPoint { catalog, frontiers: after, snapshot, freshness, changes: Changes::default() });
+                return Ok(ReadPoint {
+                    catalog,
+                    frontiers: after,
+                    snapshot,
+                    freshness,
+                    changes: Changes::default(),
+                    newer: None,
+                    log: None,
+                    unlocked: None,
+                });
             }
         }
         Err(Error::unavailable("frontiers move too fast to be pinned").with_hint("Run the statement again."))
@@ -71,6 +86,44 @@ impl ReadPoint {
     /// The same point as a transaction sees it that has these changes.
     pub fn with_changes(self, changes: Changes) -> Self {
         ReadPoint { changes, ..self }
+    }
+
+    /// The point as a transaction's snapshot: without the relations that were not complete yet.
+    pub fn frozen(self) -> Self {
+        let is_complete = |job: &JobId| self.catalog.is_visible((*job).into()) && !self.catalog.staged.contains_key(&(*job).into());
+        let jobs = self.frontiers.jobs.iter().filter(|(job, _)| is_complete(job) && self.catalog.jobs.contains_key(job));
+        ReadPoint { frontiers: Arc::new(Frontiers { jobs: jobs.map(|(job, frontier)| (*job, *frontier)).collect() }), ..self }
+    }
+
+    /// This snapshot with the catalog of a later point, which also gives the rows of relations that the transaction has `created`.
+    pub fn continued(&self, now: ReadPoint, created: Vec<ObjectId>) -> Self {
+        let catalog = now.catalog.clone();
+        ReadPoint { catalog, newer: (!created.is_empty()).then(|| Arc::new((created, now))), ..self.clone() }
+    }
+
+    /// Hides rows that others have locked from scans with SKIP LOCKED.
+    pub fn skip(&mut self, table: ObjectId, rows: &arrow::array::RecordBatch) -> Result<()> {
+        let (relation, desc) = self.relation(table)?;
+        self.unlocked.get_or_insert_with(|| self.changes.clone()).add(&relation, &desc, &crate::write::rows::from_delete(rows)?)
+    }
+
+    /// The point as a scan with SKIP LOCKED reads it.
+    pub(crate) fn skipping_locked(&self) -> Self {
+        ReadPoint { changes: self.unlocked.clone().unwrap_or_else(|| self.changes.clone()), ..self.clone() }
+    }
+
+    /// The same point, recording what is read.
+    pub fn logged(self, log: Option<Arc<ReadLog>>) -> Self {
+        ReadPoint { log, ..self }
+    }
+
+    pub(crate) fn log(&self) -> Option<&Arc<ReadLog>> {
+        self.log.as_ref()
+    }
+
+    /// The point that has a relation's rows.
+    pub(crate) fn holding(&self, relation: ObjectId) -> &ReadPoint {
+        self.newer.as_deref().filter(|(created, _)| created.contains(&relation)).map_or(self, |(_, newer)| newer)
     }
 
     /// Changes that are laid over what is stored.
@@ -95,7 +148,7 @@ impl ReadPoint {
 
     /// The frontier of a relation's job.
     pub fn frontier(&self, relation: ObjectId) -> Option<Frontier> {
-        self.frontiers.jobs.get(&JobId::from(relation)).copied()
+        self.holding(relation).frontiers.jobs.get(&JobId::from(relation)).copied()
     }
 
     /// The epoch at which a relation is read.
@@ -118,14 +171,17 @@ impl ReadPoint {
 
     /// Up to where a relation is durable. The frontier may be told of it a moment later.
     pub fn committed(&self, relation: ObjectId) -> Epoch {
-        self.catalog.relations.get(&relation).and_then(|r| r.table).map_or(Epoch::ZERO, |t| self.snapshot.committed(t))
+        self.catalog.relations.get(&relation).and_then(|r| r.table).map_or(Epoch::ZERO, |t| self.holding(relation).snapshot.committed(t))
     }
 
     /// Indexes that have just the rows of a relation as they are read here: none that has stopped, and none beside changes of a transaction.
     pub fn indexes(&self, of: ObjectId) -> impl Iterator<Item = ObjectId> {
-        let epoch = self.epoch(of).ok().filter(|_| self.changes.of(of).is_none());
-        let is_level = move |index: &ObjectId| epoch.is_some() && self.epoch(*index).ok() == epoch;
-        self.catalog.indexes(of).map(|r| r.id).filter(is_level)
+        self.catalog.indexes(of).map(|r| r.id).filter(move |index| self.changes.of(of).is_none() && self.is_level(*index, of))
+    }
+
+    /// Whether an index has the stored rows of its table.
+    pub(crate) fn is_level(&self, index: ObjectId, table: ObjectId) -> bool {
+        self.epoch(index).is_ok_and(|epoch| self.epoch(table).ok() == Some(epoch))
     }
 
     /// A relation that has rows to read, with the description of its table.

@@ -32,9 +32,14 @@ impl RelationTable {
     }
 
     /// Where the rows that filters want are nearest together.
-    fn nearest(&self, filters: &[Expr]) -> &RelationReader {
+    fn nearest(&self, filters: &[Expr], columns: &[usize]) -> &RelationReader {
+        // An index is rebuilt when the transaction that alters its table commits.
+        let has_columns = |index: &&RelationReader| {
+            let (own, all) = (index.schema().fields(), self.reader.schema().fields());
+            index.desc().key_columns().iter().chain(columns).all(|column| own.get(*column) == all.get(*column))
+        };
         let (mut best, mut most) = (&self.reader, key_range::fixed(self.reader.desc(), filters));
-        for index in &self.indexes {
+        for index in self.indexes.iter().filter(has_columns) {
             let fixed = key_range::fixed(index.desc(), filters);
             if fixed > most && fixed >= index.desc().distribution {
                 (best, most) = (index, fixed);
@@ -68,7 +73,7 @@ impl TableProvider for RelationTable {
     ) -> DfResult<Arc<dyn ExecutionPlan>> {
         let columns = projection.cloned().unwrap_or_else(|| (0..self.reader.schema().fields().len()).collect());
         let schema = Arc::new(self.reader.schema().project(&columns)?);
-        let reader = self.nearest(filters);
+        let reader = self.nearest(filters, &columns);
         let mut partitions: Vec<Arc<dyn PartitionStream>> = Vec::new();
         for vnodes in shares(reader.desc().distribution, state.config().target_partitions()) {
             let ranges = key_range::ranges(reader.desc(), filters, vnodes).map_err(into_datafusion)?;

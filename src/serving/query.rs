@@ -333,6 +333,7 @@ pub fn resolve(plan: LogicalPlan, point: &ReadPoint) -> Result<LogicalPlan> {
         let LogicalPlan::TableScan(scan) = &node else { return Ok(Transformed::no(node)) };
         let Some(source) = scan.source.downcast_ref::<RelationSource>() else { return Ok(Transformed::no(node)) };
         let reader = match &source.as_of {
+            None if source.skips_locked => RelationReader::new(&point.skipping_locked(), source.relation),
             None => RelationReader::new(point, source.relation),
             Some(moment) => moments.epoch(moment).and_then(|epoch| RelationReader::at(point, source.relation, epoch)),
         };
@@ -344,7 +345,7 @@ pub fn resolve(plan: LogicalPlan, point: &ReadPoint) -> Result<LogicalPlan> {
                 "a relation of the statement was changed meanwhile",
             )));
         }
-        let indexes = point.indexes(source.relation).filter(|_| source.as_of.is_none());
+        let indexes = point.indexes(source.relation).filter(|_| source.as_of.is_none() && !source.skips_locked);
         let indexes = indexes.filter_map(|index| RelationReader::new(point, index).ok()).collect();
         let source = provider_as_source(std::sync::Arc::new(RelationTable::new(reader, indexes)));
         Ok(Transformed::yes(LogicalPlan::TableScan(TableScan { source, ..scan.clone() })))

@@ -2,8 +2,9 @@
 //!
 //! A table without a key (`MaterializeMode::Multiset`) has a last column `_weight` that the relation does not have: a row is given as often as it says.
 
-use crate::changes::{Changes, TableChanges};
 use crate::pin::ReadPoint;
+use crate::write::changes::{Changes, TableChanges};
+use crate::write::reads::ReadLog;
 use arrow::array::{Array, ArrayRef, BinaryArray, Int64Array, RecordBatch, RecordBatchOptions, UInt32Array};
 use arrow::compute::take;
 use arrow::datatypes::SchemaRef;
@@ -32,6 +33,8 @@ pub struct RelationReader {
     weighted: bool,
     /// What the reading transaction has changed.
     changes: Option<Arc<TableChanges>>,
+    /// Where a serializable transaction records its reads.
+    log: Option<Arc<ReadLog>>,
 }
 
 impl std::fmt::Debug for RelationReader {
@@ -44,20 +47,22 @@ impl RelationReader {
     /// A reader of a table or materialized view at the point's epoch.
     pub fn new(point: &ReadPoint, id: ObjectId) -> Result<Self> {
         let epoch = point.epoch(id)?;
-        let (relation, desc) = point.relation(id)?;
+        let (relation, mut desc) = point.relation(id)?;
         let schema = relation.schema();
         let stored = desc.schema.fields().len();
         let weighted = stored == relation.columns.len() + 1;
         if !weighted && stored != relation.columns.len() {
             return Err(Error::internal(format!("\"{}\" has {} columns, its table {stored}", relation.name, relation.columns.len())));
         }
-        let changes = point.changes().of(id).cloned();
-        if changes.as_ref().is_some_and(|c| c.width() != relation.columns.len()) {
-            return Err(crate::dml::altered(&relation));
-        }
-        let mut snapshot = point.snapshot().clone();
+        let mut changes = point.changes().of(id).cloned();
+        changes.iter_mut().try_for_each(|changes| TableChanges::fit(changes, &relation))?;
+        let mut snapshot = point.holding(id).snapshot().clone();
         snapshot.know(&desc);
-        Ok(RelationReader { snapshot, epoch, relation, desc: Arc::new(desc), schema, weighted, changes })
+        // Filters name columns, and a table's plan keeps the names from before a RENAME.
+        if !weighted && desc.schema != schema {
+            desc.schema = schema.clone();
+        }
+        Ok(RelationReader { snapshot, epoch, relation, desc: Arc::new(desc), schema, weighted, changes, log: point.log().cloned() })
     }
 
     /// A reader of what a relation had at its last checkpoint at or before an epoch.
@@ -101,6 +106,9 @@ impl RelationReader {
         columns: Vec<usize>,
         limit: Option<usize>,
     ) -> Result<BoxStream<'static, Result<RecordBatch>>> {
+        if let Some(log) = &self.log {
+            log.record(self.relation.id, ranges.iter().cloned());
+        }
         if let Some(changes) = &self.changes {
             return self.scan_changed(changes, ranges, columns);
         }
@@ -152,6 +160,9 @@ impl RelationReader {
         if let Some(changes) = &self.changes {
             return self.get_changed(changes, keys, columns).await;
         }
+        if let Some(log) = &self.log {
+            log.record(self.relation.id, keys.iter().flatten().map(|key| (Bound::Included(key.to_vec()), Bound::Included(key.to_vec()))));
+        }
         let shape = Shape::new(self, columns)?;
         let (positions, batch) = self.snapshot.get(self.desc.id, self.epoch, keys, Some(&shape.stored)).await?;
         if self.weighted {
@@ -175,6 +186,12 @@ impl RelationReader {
             }
         }
         Ok((found.keys().copied().collect(), arrow::compute::concat_batches(&batch.schema(), found.values())?))
+    }
+
+    /// The rows that the transaction has written, with all columns; `None`: it has changed none.
+    pub fn own_rows(&self) -> Result<Option<RecordBatch>> {
+        let all: Vec<usize> = (0..self.relation.columns.len()).collect();
+        self.changes.as_ref().map(|changes| changes.rows_in(&[(Bound::Unbounded, Bound::Unbounded)], &all)).transpose()
     }
 
     /// Whether rows have multiplicities (then there is no key to look up).

@@ -92,6 +92,7 @@ fn relation(id: u32, name: &str, kind: RelationKind, keyed: bool) -> (Relation, 
         subscription: None,
         needs_migration: false,
         time: Default::default(),
+        rules: Default::default(),
     };
     (relation, desc)
 }

@@ -62,7 +62,9 @@ impl CaptureHost for NodeHost {
     }
 
     async fn execute(&self, statement: String) -> Result<()> {
-        let mut session = once::own_session(&self.frontend().await?)?;
+        let frontend = self.frontend().await?;
+        let schema = frontend.catalog().relations.get(&self.source).map(|source| source.schema_name.clone()).unwrap_or_default();
+        let mut session = once::own_session(&frontend, eddyline_protocol::database::split_schema(&schema).0)?;
         let running = spawn::task("statement of change data capture", async move {
             let statement = session.parse(&statement)?.pop().ok_or_else(|| Error::internal("an empty statement"))?;
             session.run(&statement).await.map(drop)

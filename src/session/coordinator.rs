@@ -3,7 +3,8 @@
 use async_trait::async_trait;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::node::NodeOrder;
-use eddyline_protocol::{Catalog, FragmentGraph, Frontiers, Relation, Version};
+use eddyline_protocol::{Catalog, Frontiers, Version};
+use eddyline_raft_meta::command::NewRelation;
 use eddyline_types::{Epoch, JobId, ObjectId, Result};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,16 +29,7 @@ pub trait Coordinator: Send + Sync + 'static {
 
     /// Creates a relation and what it runs. A name that exists is 42P07.
     /// `token` names it to `cancel_create`.
-    /// `sequences` are those of its columns.
-    /// `shards` of its parallel fragments; 0: the default.
-    async fn create(
-        &self,
-        token: u64,
-        relation: Relation,
-        graph: Option<FragmentGraph>,
-        sequences: Vec<Relation>,
-        shards: u32,
-    ) -> Result<ObjectId>;
+    async fn create(&self, token: u64, new: NewRelation) -> Result<ObjectId>;
 
     /// Ends a `create`, which then fails and leaves nothing behind, unless it is all but done.
     async fn cancel_create(&self, token: u64) -> Result<()>;
@@ -47,6 +39,16 @@ pub trait Coordinator: Send + Sync + 'static {
 
     /// Changes the catalog where no shard has to take part. What exists already is 42710, what does not 42704.
     async fn change_catalog(&self, change: CatalogChange) -> Result<()>;
+
+    /// The shards of a job that says nothing else.
+    fn parallelism(&self) -> u32;
+
+    /// Begins a commit of rows together with catalog changes: the jobs' domain takes no checkpoint. Returns their generations.
+    /// `restarts`: the changes give some of them other plans.
+    async fn open_gate(&self, token: u64, jobs: BTreeSet<JobId>, restarts: bool) -> Result<Vec<(JobId, u64)>>;
+
+    /// Commits what was written since, with the changes; without any, rolls it back.
+    async fn close_gate(&self, token: u64, changes: Option<Vec<CatalogChange>>) -> Result<()>;
 
     /// Brings the jobs of tables into one domain, so that a transaction over them is one epoch of it.
     async fn join(&self, jobs: BTreeSet<JobId>) -> Result<()>;

@@ -2,7 +2,9 @@
 
 use crate::audit::Audit;
 use crate::budget::Budget;
+use crate::control::Relay;
 use crate::coordinator::Coordinator;
+use crate::draft::Projections;
 use crate::login::Logins;
 use crate::numbers::Blocks;
 use crate::registry::Registry;
@@ -17,14 +19,14 @@ use eddyline_protocol::{Catalog, ConnectorSpec, Frontiers};
 use eddyline_serving::system::capture;
 use eddyline_serving::system::watermarks::{WatermarkRow, watermark_rows};
 use eddyline_serving::system::{AuditRow, SessionRow, SystemState};
-use eddyline_serving::{CancelReason, ClusterView, Serving, ServingConfig};
+use eddyline_serving::{CancelReason, ClusterView, Held, Serving, ServingConfig};
 use eddyline_store::Store;
 use eddyline_types::{JobId, NodeId, Result};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The name of the only database.
-pub const DATABASE: &str = "dev";
+/// The database that always exists, and that REST serves.
+pub const DATABASE: &str = eddyline_protocol::database::DEFAULT_DATABASE;
 
 /// How a client is connected: a label of metrics and of `eddy_catalog.sessions`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,7 +106,7 @@ pub struct SessionOptions {
     pub protocol: Protocol,
     /// User name, who has proved it if passwords are asked for; `root` is the default.
     pub user: String,
-    /// Database; `dev` is the one that exists, another gets 3D000.
+    /// Database; one that does not exist gets 3D000.
     pub database: String,
     /// Peer address, for `eddy_catalog.sessions`.
     pub peer: String,
@@ -154,6 +156,8 @@ struct Inner {
     budget: Budget,
     tls: Option<Arc<ServerTls>>,
     sweeps: Sweeps,
+    projections: Arc<Projections>,
+    relay: Relay,
 }
 
 impl Frontend {
@@ -188,6 +192,8 @@ impl Frontend {
             logins: Logins::new()?,
             tls: parts.tls,
             sweeps: Sweeps::default(),
+            projections: Arc::default(),
+            relay: Relay::default(),
         };
         Ok(Frontend { inner: Arc::new(inner) })
     }
@@ -233,9 +239,30 @@ impl Frontend {
         self.inner.registry.list()
     }
 
-    /// What exists now.
+    /// What is committed now, in all databases, and what is staged.
     pub fn catalog(&self) -> Arc<Catalog> {
         self.inner.coordinator.catalog()
+    }
+
+    /// What exists in the default database.
+    pub fn default_catalog(&self) -> Arc<Catalog> {
+        self.inner.projections.of(self.catalog(), DATABASE)
+    }
+
+    pub(crate) fn projections(&self) -> &Arc<Projections> {
+        &self.inner.projections
+    }
+
+    pub(crate) fn relay(&self) -> &Relay {
+        &self.inner.relay
+    }
+
+    /// An owner of locks that has none yet.
+    pub(crate) fn no_locks(&self, session: i32) -> Held {
+        match self.inner.dml.keeper(session) {
+            Some(keeper) => Held::There(keeper, Vec::new()),
+            None => Held::Here(self.inner.serving.locks().none(session.into())),
+        }
     }
 
     /// How far all jobs are.
@@ -255,7 +282,7 @@ impl Frontend {
 
     /// The watermarks of all running jobs.
     pub fn watermarks(&self) -> Vec<WatermarkRow> {
-        watermark_rows(&self.catalog(), &self.inner.system.shards())
+        watermark_rows(&self.default_catalog(), &self.inner.system.shards())
     }
 
     /// How a source of change data capture is.

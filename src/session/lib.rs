@@ -1,23 +1,26 @@
 //! Statement execution, shared by the Postgres wire and REST: from text and parameters to a tag, batches and notices.
 //!
 //! Reading order: [`frontend`] (what all sessions share), [`session`] (one client), [`prepared`] (text to bound statements), [`run`] (bound statements to
-//! outcomes, a file for each kind), [`transaction`], [`variables`], [`outcome`] (what a statement gives back), [`coordinator`] (what is asked of meta),
+//! outcomes, a file for each kind), `write` (rows), `ddl` and `draft` (catalog changes), [`transaction`], `control` (advisory locks, NOTIFY), [`variables`], [`outcome`] (what a statement gives back), [`coordinator`] (what is asked of meta),
 //! [`registry`] (who is connected), [`feeds`] (who follows changes), [`budget`] (what clients may hold), [`audit`] (who did what), [`login`] with [`scram`], `tokens` and [`guessing`] (who may), [`tls`].
 //! This crate speaks no protocol: parameters come in as Arrow arrays of one row, results go out as Arrow batches. Layer 5, see
 //! docs/decisions/0004-session-crate.md.
 
-mod access_mode;
 mod audit;
 pub mod budget;
 mod capture_host;
 mod contained;
+mod control;
 pub mod coordinator;
+mod ddl;
 mod defaults;
+mod draft;
 pub mod feeds;
 pub mod frontend;
 pub mod guessing;
 pub mod login;
 pub mod meta;
+mod modes;
 mod numbers;
 pub mod outcome;
 pub mod prepared;
@@ -34,6 +37,7 @@ mod tokens;
 pub mod transaction;
 mod upgrade;
 pub mod variables;
+mod write;
 mod zone;
 
 pub use budget::{Account, Budget, Charge};
@@ -53,6 +57,7 @@ pub use login::Credentials;
 pub use meta::MetaCoordinator;
 pub use outcome::{Notice, Outcome, RowStream, Severity, Tag};
 pub use prepared::Prepared;
+pub use registry::Inbox;
 pub use run::lookup::{Found, has_lookup};
 pub use run::once::{Done, Request};
 pub use session::{CancelKey, Session, Statement, TimeLimit, TransactionStatus};

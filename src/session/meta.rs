@@ -5,8 +5,9 @@ use async_trait::async_trait;
 use eddyline_env::clock;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::node::NodeOrder;
-use eddyline_protocol::{Catalog, FragmentGraph, Frontiers, Relation, Version};
+use eddyline_protocol::{Catalog, Frontiers, Version};
 use eddyline_raft_meta::Meta;
+use eddyline_raft_meta::command::NewRelation;
 use eddyline_types::{Epoch, Error, ErrorKind, JobId, ObjectId, Result, SqlState};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -41,15 +42,20 @@ impl Coordinator for MetaCoordinator {
         self.meta.frontiers()
     }
 
-    async fn create(
-        &self,
-        token: u64,
-        relation: Relation,
-        graph: Option<FragmentGraph>,
-        sequences: Vec<Relation>,
-        shards: u32,
-    ) -> Result<ObjectId> {
-        self.meta.create(token, relation, graph, sequences, shards).await
+    async fn create(&self, token: u64, new: NewRelation) -> Result<ObjectId> {
+        self.meta.create(token, new).await
+    }
+
+    fn parallelism(&self) -> u32 {
+        self.meta.parallelism()
+    }
+
+    async fn open_gate(&self, token: u64, jobs: BTreeSet<JobId>, restarts: bool) -> Result<Vec<(JobId, u64)>> {
+        self.meta.open_gate(token, jobs, restarts).await
+    }
+
+    async fn close_gate(&self, token: u64, changes: Option<Vec<CatalogChange>>) -> Result<()> {
+        self.meta.close_gate(token, changes).await
     }
 
     async fn catch_up(&self) -> bool {

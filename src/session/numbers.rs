@@ -1,6 +1,7 @@
 //! Numbers of sequences: taken from meta in blocks, so that not every row waits for the Raft log, and given one by one.
 
 use crate::coordinator::Coordinator;
+use crate::draft::SessionCatalog;
 use async_trait::async_trait;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::sequence::Sequence;
@@ -54,6 +55,15 @@ impl Blocks {
         self.open.lock().remove(&sequence);
     }
 
+    /// The last value, and whether it was given out. What other frontends have reserved counts as given.
+    pub fn position(&self, catalog: &Catalog, id: ObjectId) -> Result<(i64, bool)> {
+        let (_, sequence) = find(catalog, id)?;
+        let Some(reserved) = sequence.next else { return Ok((if sequence.increment > 0 { sequence.max } else { sequence.min }, true)) };
+        let is_newest = |open: &Open| open.left > 0 && open.next.wrapping_add(open.increment.wrapping_mul(open.left as i64)) == reserved;
+        let next = self.block(id).try_lock().ok().filter(|open| is_newest(open)).map_or(reserved, |open| open.next);
+        Ok(if sequence.is_called { (next.saturating_sub(sequence.increment), true) } else { (next, false) })
+    }
+
     /// Changes a sequence; again, if somebody else has changed it at the same time.
     async fn change<T>(&self, id: ObjectId, change: impl Fn(&Relation, &mut Sequence) -> Result<T>) -> Result<(T, i64)> {
         for _ in 0..ATTEMPTS {
@@ -100,16 +110,52 @@ impl Numbers for Blocks {
     async fn set(&self, sequence: ObjectId, value: i64, is_called: bool) -> Result<()> {
         let block = self.block(sequence);
         let mut open = block.lock().await;
-        let change = |relation: &Relation, s: &mut Sequence| {
-            if !(s.min..=s.max).contains(&value) {
-                let message = format!("setval: value {value} is out of bounds for sequence \"{}\" ({}..{})", relation.name, s.min, s.max);
-                return Err(Error::user(SqlState::NUMERIC_OUT_OF_RANGE, message));
-            }
-            s.set(value, is_called);
-            Ok(())
-        };
-        self.change(sequence, change).await?;
+        self.change(sequence, |relation, s| set(relation, s, value, is_called)).await?;
         open.left = 0;
         Ok(())
+    }
+}
+
+fn set(relation: &Relation, sequence: &mut Sequence, value: i64, is_called: bool) -> Result<()> {
+    let Sequence { min, max, .. } = *sequence;
+    if !(min..=max).contains(&value) {
+        let message = format!("setval: value {value} is out of bounds for sequence \"{}\" ({min}..{max})", relation.name);
+        return Err(Error::user(SqlState::NUMERIC_OUT_OF_RANGE, message));
+    }
+    sequence.set(value, is_called);
+    Ok(())
+}
+
+/// A session's numbers. Those of a sequence that its transaction has altered come from its own catalog.
+pub(crate) struct OwnNumbers {
+    pub catalog: Arc<SessionCatalog>,
+    pub blocks: Arc<Blocks>,
+}
+
+impl OwnNumbers {
+    fn change<T>(&self, id: ObjectId, change: impl FnOnce(&Relation, &mut Sequence) -> Result<T>) -> Option<Result<T>> {
+        self.catalog.advance(id, |catalog| {
+            let (relation, from) = find(catalog, id)?;
+            let mut to = from.clone();
+            change(relation, &mut to).map(|result| (from.clone(), to, result))
+        })
+    }
+}
+
+#[async_trait]
+impl Numbers for OwnNumbers {
+    async fn take(&self, sequence: ObjectId, count: usize) -> Result<Vec<i64>> {
+        let next = |relation: &Relation, s: &mut Sequence| s.take(1).map(|taken| taken.first).ok_or_else(|| used_up(relation, s));
+        match self.change(sequence, |relation, s| (0..count).map(|_| next(relation, s)).collect()) {
+            Some(own) => own,
+            None => self.blocks.take(sequence, count).await,
+        }
+    }
+
+    async fn set(&self, sequence: ObjectId, value: i64, is_called: bool) -> Result<()> {
+        match self.change(sequence, |relation, s| set(relation, s, value, is_called)) {
+            Some(own) => own,
+            None => self.blocks.set(sequence, value, is_called).await,
+        }
     }
 }

@@ -3,15 +3,14 @@
 //! `eddyline_sql` binds; this file tells it what the session knows.
 
 use crate::budget::Charge;
-use crate::frontend::{DATABASE, Frontend};
+use crate::frontend::Frontend;
 use crate::session::{Session, Statement};
-use crate::variables::Variables;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
-use eddyline_protocol::catalog::DEFAULT_SCHEMA;
+use eddyline_protocol::catalog::{CatalogChange, DEFAULT_SCHEMA};
 use eddyline_protocol::role::ROOT;
 use eddyline_protocol::{Catalog, Relation};
 use eddyline_serving::system::{ScalarUDF, SessionFacts, SystemSchemas, TableFunction, TableSource};
-use eddyline_sql::statement::{BindContext, Bound, DmlKind, FeedTo, Parsed, SystemTables};
+use eddyline_sql::statement::{BindContext, Bound, DdlStep, DmlKind, FeedTo, Parsed, SystemTables};
 use eddyline_types::{Error, Result, SqlState};
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -27,7 +26,7 @@ pub struct Prepared {
     pub statement: Statement,
     hints: Vec<Option<DataType>>,
     plan: Arc<Bound>,
-    catalog_version: u64,
+    catalog_version: (u64, u64),
     settings: Arc<BTreeMap<String, String>>,
     /// Its memory.
     _held: Option<Charge>,
@@ -55,10 +54,17 @@ impl Prepared {
         kind(&self.plan)
     }
 
+    /// Whether it may run in a transaction that has failed.
+    pub(crate) fn ends_failure(&self) -> bool {
+        matches!(&*self.plan, Bound::Transaction(statement) if crate::run::control::ends_failure(statement))
+    }
+
     /// What is to be carried out now: the plan, or a new one if the catalog or the settings have changed.
     pub(crate) fn current_plan(&self, session: &Session) -> Result<Arc<Bound>> {
-        let unchanged = session.frontend.catalog().version == self.catalog_version && Arc::ptr_eq(session.variables.all(), &self.settings);
-        if unchanged {
+        let unchanged = session.view.version() == self.catalog_version && Arc::ptr_eq(session.variables.all(), &self.settings);
+        // A sequence moves on without a new version of the catalog.
+        let has_position = |step: &DdlStep| matches!(step, DdlStep::Change(CatalogChange::SetSequence { .. }));
+        if unchanged && !matches!(&*self.plan, Bound::Ddl(ddl) if ddl.steps.iter().any(has_position)) {
             return Ok(self.plan.clone());
         }
         let binder = Binder::of(session);
@@ -86,25 +92,22 @@ fn kind(bound: &Bound) -> &'static str {
         },
         Bound::InsertRows { .. } => "insert",
         Bound::Compound(_) => "update",
+        Bound::Ddl(ddl) if ddl.tag.starts_with("DROP") => "drop",
         Bound::CreateRelation(_)
+        | Bound::Ddl(_)
         | Bound::FindColumns { .. }
         | Bound::RefreshSchema(_)
         | Bound::Capture(_)
-        | Bound::InSteps { .. }
-        | Bound::CreateSchema { .. }
-        | Bound::ChangeCatalog { .. }
-        | Bound::AlterTable(_)
-        | Bound::Replace(_)
         | Bound::SetRole(_)
         | Bound::CreateToken(_)
         | Bound::SetSecret { .. } => "create",
-        Bound::Drop(_) | Bound::CancelJobs(_) | Bound::DropSchema { .. } => "drop",
+        Bound::DropDatabase { .. } | Bound::CancelJobs(_) => "drop",
         Bound::CopyIn(_) | Bound::CopyOut { .. } | Bound::Replay { .. } => "copy",
         Bound::Explain { .. } | Bound::ExplainExecute { .. } | Bound::Analyze { .. } => "explain",
         Bound::SetVariable { .. } | Bound::ResetVariable { .. } | Bound::ShowVariable { .. } | Bound::Discard(_) => "set",
         Bound::Flush | Bound::Wait | Bound::Recover => "flush",
         Bound::VerifyStore | Bound::Compact | Bound::Node(_) | Bound::BackUp { .. } | Bound::DropBackup { .. } => "store",
-        Bound::Begin { .. } | Bound::Commit | Bound::Rollback | Bound::Savepoint { .. } => "transaction",
+        Bound::Transaction(_) => "transaction",
         Bound::Prepare { .. } | Bound::Execute { .. } | Bound::Deallocate { .. } | Bound::Nothing { .. } => "other",
     }
 }
@@ -114,6 +117,7 @@ pub(crate) struct Binder<'a> {
     session: &'a Session,
     frontend: Frontend,
     catalog: Arc<Catalog>,
+    version: (u64, u64),
     settings: Arc<BTreeMap<String, String>>,
     search_path: Vec<String>,
     user: String,
@@ -123,7 +127,7 @@ impl<'a> Binder<'a> {
     /// For a session as it is now.
     pub fn of(session: &'a Session) -> Self {
         let frontend = session.frontend.clone();
-        let catalog = frontend.catalog();
+        let (version, catalog) = (session.view.version(), session.catalog());
         let exists = |name: &str| {
             name == eddyline_protocol::catalog::DEFAULT_SCHEMA
                 || catalog.schemas.iter().any(|s| s == name)
@@ -134,7 +138,7 @@ impl<'a> Binder<'a> {
             search_path.insert(0, session.temporary.clone());
         }
         let (settings, user) = (session.variables.all().clone(), session.user().to_owned());
-        Binder { session, frontend, settings, catalog, search_path, user }
+        Binder { session, frontend, settings, catalog, version, search_path, user }
     }
 
     /// The same as if something else existed.
@@ -152,6 +156,11 @@ impl<'a> Binder<'a> {
         binder
     }
 
+    /// What it binds in.
+    pub fn catalog(&self) -> &Catalog {
+        &self.catalog
+    }
+
     /// Binds a statement.
     pub fn prepare(&self, statement: &Statement, hints: &[Option<DataType>]) -> Result<Prepared> {
         let (plan, parameters, result) = self.bound(statement.parsed(), hints)?;
@@ -161,7 +170,7 @@ impl<'a> Binder<'a> {
             statement: statement.clone(),
             hints: hints.to_vec(),
             plan,
-            catalog_version: self.catalog.version,
+            catalog_version: self.version,
             settings: self.settings.clone(),
             _held: None,
         })
@@ -176,15 +185,18 @@ impl<'a> Binder<'a> {
             settings: &self.settings,
             changes: &self.session.setting_changes,
             numbers: &self.session.numbers,
+            check_setting: crate::variables::checked,
+            qualify: eddyline_sql::qualified,
+            database: self.session.database(),
         };
-        let system =
-            Hook { schemas: self.frontend.serving().system(), facts, variables: &self.session.variables, functions: OnceLock::new() };
+        let schemas = self.frontend.serving().system().seen_through(self.session.view.clone(), self.session.database());
+        let system = Hook { schemas, facts, session: self.session, functions: OnceLock::new() };
         let context = BindContext {
             catalog: &self.catalog,
             search_path: &self.search_path,
             temporary: &self.session.temporary,
             user: &self.user,
-            database: DATABASE,
+            database: self.session.database(),
             settings: &self.settings,
             system: &system,
         };
@@ -207,7 +219,7 @@ impl<'a> Binder<'a> {
         Ok(match bound {
             Bound::Query(query) => (query.parameters.clone(), Some(query.query.output.clone())),
             Bound::Declare { query, .. } => (query.parameters.clone(), None),
-            Bound::InSteps { .. } => (Vec::new(), None),
+            Bound::Ddl(ddl) => (ddl.parameters.clone(), None),
             Bound::Compound(steps) => (steps.parameters.clone(), steps.result.as_ref().map(|query| query.output.clone())),
             Bound::Follow(feed) => (Vec::new(), Some(feed.output.clone()).filter(|_| !matches!(feed.to, FeedTo::Cursor(_)))),
             Bound::Dml(dml) => (dml.parameters.clone(), dml.returning.as_ref().map(|r| r.output.clone())),
@@ -231,17 +243,12 @@ impl<'a> Binder<'a> {
             Bound::Fetch { only_moves: true, .. } => (Vec::new(), None),
             Bound::Fetch { name, .. } => (Vec::new(), self.session.cursor_schema(name)),
             Bound::CreateRelation(_)
-            | Bound::CreateSchema { .. }
             | Bound::FindColumns { .. }
             | Bound::RefreshSchema(_)
-            | Bound::ChangeCatalog { .. }
-            | Bound::AlterTable(_)
-            | Bound::Replace(_)
             | Bound::SetRole(_)
             | Bound::Replay { .. }
             | Bound::SetSecret { .. }
-            | Bound::DropSchema { .. }
-            | Bound::Drop(_)
+            | Bound::DropDatabase { .. }
             | Bound::CopyIn(_)
             | Bound::InsertRows { .. }
             | Bound::CopyOut { .. }
@@ -254,10 +261,7 @@ impl<'a> Binder<'a> {
             | Bound::Compact
             | Bound::Node(_)
             | Bound::DropBackup { .. }
-            | Bound::Begin { .. }
-            | Bound::Savepoint { .. }
-            | Bound::Commit
-            | Bound::Rollback
+            | Bound::Transaction(_)
             | Bound::Prepare { .. }
             | Bound::Deallocate { .. }
             | Bound::Close { .. }
@@ -284,9 +288,9 @@ pub(crate) fn unknown_statement(name: &str) -> Error {
 
 /// The system's schemas, as the SQL front end asks for them.
 struct Hook<'a> {
-    schemas: &'a SystemSchemas,
+    schemas: SystemSchemas,
     facts: SessionFacts<'a>,
-    variables: &'a Variables,
+    session: &'a Session,
     /// Those of the session, made for the first one that asks.
     functions: OnceLock<Vec<Arc<ScalarUDF>>>,
 }
@@ -298,10 +302,15 @@ impl SystemTables for Hook<'_> {
 
     fn table(&self, schema: &str, name: &str) -> Option<Arc<dyn TableSource>> {
         if (schema, name) == ("pg_catalog", "pg_settings") {
-            let all = self.variables.show_all().into_iter();
+            let all = self.session.variables.show_all().into_iter();
             return SystemSchemas::settings(all.map(|(name, value, about)| (name.to_owned(), value, about.to_owned())).collect());
         }
         self.schemas.table(schema, name)
+    }
+
+    fn sequence(&self, sequence: eddyline_types::ObjectId) -> Option<Arc<dyn TableSource>> {
+        let (view, blocks) = (self.session.view.clone(), self.session.frontend.blocks().clone());
+        Some(SystemSchemas::sequence(move || blocks.position(&eddyline_serving::ClusterView::catalog(&*view), sequence)))
     }
 
     fn table_names(&self, schema: &str) -> Vec<String> {
@@ -309,7 +318,10 @@ impl SystemTables for Hook<'_> {
     }
 
     fn scalar_function(&self, name: &str) -> Option<Arc<ScalarUDF>> {
-        let of_session = self.functions.get_or_init(|| self.schemas.session_functions(&self.facts).into_iter().map(Arc::new).collect());
+        let of_session = self.functions.get_or_init(|| {
+            let own = crate::control::functions(&self.session.control, self.session.user());
+            own.into_iter().chain(self.schemas.session_functions(&self.facts)).map(Arc::new).collect()
+        });
         of_session.iter().find(|f| f.name() == name).cloned().or_else(|| self.schemas.scalar_function(name))
     }
 

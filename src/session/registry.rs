@@ -3,14 +3,19 @@
 use crate::frontend::{SessionInfo, SessionOptions};
 use crate::session::{CancelKey, TransactionStatus};
 use eddyline_env::{clock, random};
+use eddyline_protocol::catalog::Notification;
 use eddyline_serving::{Cancel, CancelReason};
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use tokio::sync::Notify;
 
 /// Bytes of a statement that are kept for `eddy_catalog.sessions`.
 const SHOWN_STATEMENT: usize = 1024;
+
+/// Bytes of notifications that wait for one session.
+const INBOX_BYTES: usize = 16 << 20;
 
 /// All sessions of a node.
 #[derive(Default)]
@@ -29,6 +34,70 @@ pub struct Entry {
     options: SessionOptions,
     started_ms: u64,
     activity: Mutex<Activity>,
+    inbox: Arc<Inbox>,
+}
+
+/// What reaches a session from outside.
+#[derive(Default)]
+pub struct Inbox {
+    state: Mutex<InboxState>,
+    arrived: Notify,
+}
+
+#[derive(Default)]
+struct InboxState {
+    channels: BTreeSet<String>,
+    notifications: Vec<Arc<Notification>>,
+    bytes: usize,
+    /// Why the connection has to end.
+    end: Option<Error>,
+}
+
+impl Inbox {
+    /// The notifications that have arrived; an error: the connection has to end.
+    pub fn take(&self, with_notifications: bool) -> Result<Vec<Arc<Notification>>> {
+        let mut state = self.state.lock();
+        match &state.end {
+            Some(error) => Err(error.clone()),
+            None if with_notifications => {
+                state.bytes = 0;
+                Ok(std::mem::take(&mut state.notifications))
+            }
+            None => Ok(Vec::new()),
+        }
+    }
+
+    /// Returns when something may have arrived since the last call.
+    pub async fn arrival(&self) {
+        self.arrived.notified().await;
+    }
+
+    pub(crate) fn set_channels(&self, change: impl FnOnce(&mut BTreeSet<String>)) {
+        change(&mut self.state.lock().channels);
+    }
+
+    pub(crate) fn end(&self, error: Error) {
+        self.state.lock().end.get_or_insert(error);
+        self.arrived.notify_one();
+    }
+
+    pub(crate) fn is_listening(&self) -> bool {
+        !self.state.lock().channels.is_empty()
+    }
+
+    /// A listener that does not keep up is disconnected: it must not miss one unknowingly.
+    pub(crate) fn deliver(&self, notification: &Arc<Notification>) {
+        let mut state = self.state.lock();
+        if !state.channels.contains(&notification.channel) || state.end.is_some() {
+            return;
+        }
+        state.bytes += size_of::<Notification>() + notification.payload.len();
+        state.notifications.push(notification.clone());
+        if state.bytes > INBOX_BYTES {
+            state.end = Some(Error::user(SqlState::LIMIT_EXCEEDED, "terminating connection because too many notifications were not read"));
+        }
+        self.arrived.notify_one();
+    }
 }
 
 struct Activity {
@@ -61,7 +130,8 @@ impl Registry {
         };
         let key = CancelKey { process_id: id, secret: random::next_u64() as i32 };
         let activity = Activity { cancel: Cancel::default(), running: false, status: TransactionStatus::Idle, statement: String::new() };
-        let entry = Arc::new(Entry { key, options, started_ms: clock::unix_millis(), activity: Mutex::new(activity) });
+        let entry =
+            Arc::new(Entry { key, options, started_ms: clock::unix_millis(), activity: Mutex::new(activity), inbox: Arc::default() });
         sessions.by_id.insert(id, entry.clone());
         metrics::gauge!("eddyline_sessions").set(sessions.by_id.len() as f64);
         Ok(entry)
@@ -98,8 +168,12 @@ impl Registry {
 
     /// All sessions, by number.
     pub fn list(&self) -> Vec<SessionInfo> {
-        let entries: Vec<Arc<Entry>> = self.0.lock().by_id.values().cloned().collect();
-        entries.iter().map(|e| e.info()).collect()
+        self.entries().iter().map(|e| e.info()).collect()
+    }
+
+    /// The same, to act on them.
+    pub fn entries(&self) -> Vec<Arc<Entry>> {
+        self.0.lock().by_id.values().cloned().collect()
     }
 }
 
@@ -112,6 +186,21 @@ impl Entry {
     /// How the session was opened.
     pub fn options(&self) -> &SessionOptions {
         &self.options
+    }
+
+    pub fn inbox(&self) -> &Arc<Inbox> {
+        &self.inbox
+    }
+
+    /// What ends the statement that runs.
+    pub fn cancel(&self) -> Cancel {
+        self.activity.lock().cancel.clone()
+    }
+
+    /// Ends its statement and its connection.
+    pub fn terminate(&self) {
+        self.inbox.end(Error::new(ErrorKind::Cancelled, SqlState::ADMIN_SHUTDOWN, "terminating connection due to administrator command"));
+        self.cancel().cancel(CancelReason::Shutdown);
     }
 
     /// A statement starts; it is ended by the handle that is returned.

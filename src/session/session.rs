@@ -6,10 +6,13 @@
 
 use crate::budget::{self, Account, Charge};
 use crate::contained::{contained, contained_future};
+use crate::control::SessionControl;
+use crate::draft::SessionCatalog;
 use crate::frontend::{DATABASE, Frontend, Protocol, SessionOptions};
-use crate::outcome::Outcome;
+use crate::numbers::OwnNumbers;
+use crate::outcome::{Notice, Outcome};
 use crate::prepared::{Binder, Named};
-use crate::registry::Entry;
+use crate::registry::{Entry, Inbox};
 use crate::run::cursor::Cursor;
 use crate::run::follow::FeedCursor;
 use crate::run::lookup::Found;
@@ -22,16 +25,21 @@ use arrow::datatypes::{DataType, SchemaRef};
 use eddyline_env::{clock, failpoint, spawn};
 use eddyline_protocol::frontier::Frontier;
 use eddyline_protocol::role::ROOT;
-use eddyline_protocol::{Catalog, Relation};
+use eddyline_protocol::{Catalog, ConnectorSpec, Relation};
 use eddyline_serving::system::SettingChanges;
-use eddyline_serving::{Cancel, CancelReason, SessionNumbers};
+use eddyline_serving::{Cancel, CancelReason, ClusterView, SessionNumbers};
 use eddyline_sql::statement::Parsed;
+use eddyline_types::client_encoding::ClientEncoding;
+use eddyline_types::text_style::{self, TextStyle};
 use eddyline_types::{Epoch, Error, ErrorKind, JobId, Result, SqlState};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 pub use crate::prepared::Prepared;
+
+/// Tools connect to it to create other databases. Unless it was created, it is another name for the default one.
+const MAINTENANCE_DATABASE: &str = "postgres";
 
 /// Bytes of a text above which others do not wait for its planning.
 const LONG_TEXT: usize = 250;
@@ -82,6 +90,11 @@ impl Statement {
         &self.parsed.text
     }
 
+    /// The cursor that FETCH, MOVE or CLOSE names.
+    pub fn cursor(&self) -> Option<&str> {
+        self.parsed.cursor()
+    }
+
     pub(crate) fn parsed(&self) -> &Parsed {
         &self.parsed
     }
@@ -108,6 +121,12 @@ pub struct Session {
     /// Numbers of sequences.
     pub(crate) numbers: Arc<SessionNumbers>,
     pub(crate) transaction: Transaction,
+    /// The catalog as it sees it.
+    pub(crate) view: Arc<SessionCatalog>,
+    /// Advisory locks and notifications.
+    pub(crate) control: Arc<SessionControl>,
+    /// Of commits that no statement has asked for; they go with the next outcome.
+    pub(crate) notices: Vec<Notice>,
     /// PREPARE name AS ...
     pub(crate) named: BTreeMap<String, Named>,
     pub(crate) cursors: BTreeMap<String, Cursor>,
@@ -124,16 +143,24 @@ pub struct Session {
 
 impl Drop for Session {
     fn drop(&mut self) {
-        self.frontend.drop_temporary(Some(&self.temporary));
+        self.control.reset();
+        if self.transaction.staging.is_some() {
+            self.frontend.discard_staged(self.transaction.staging, Duration::ZERO);
+        }
+        self.frontend.drop_temporary(Some(&self.stored_temporary()));
         self.frontend.registry().close(self.entry.key().process_id);
     }
 }
 
 impl Session {
     pub(crate) fn open(frontend: Frontend, options: SessionOptions) -> Result<Self> {
-        if options.database != DATABASE {
-            return Err(Error::user(SqlState::INVALID_CATALOG_NAME, format!("database \"{}\" does not exist", options.database))
-                .with_hint(format!("There is one database, \"{DATABASE}\".")));
+        let mut options = options;
+        if !frontend.catalog().has_database(&options.database) {
+            if options.database != MAINTENANCE_DATABASE {
+                return Err(Error::user(SqlState::INVALID_CATALOG_NAME, format!("database \"{}\" does not exist", options.database))
+                    .with_hint(format!("The default database is \"{DATABASE}\".")));
+            }
+            DATABASE.clone_into(&mut options.database);
         }
         frontend.check_entry(&options.user)?;
         let variables = Variables::new(&options.user, &frontend.limits().session_defaults, &options.settings)?;
@@ -143,10 +170,14 @@ impl Session {
         if entry.options().protocol == Protocol::Postgres {
             frontend.audit().login(&entry.options().user, &entry.options().peer, Protocol::Postgres.name(), None);
         }
-        let numbers = Arc::new(SessionNumbers::new(frontend.blocks().clone()));
+        let database = entry.options().database.clone();
+        let view = Arc::new(SessionCatalog::new(frontend.coordinator().clone(), frontend.projections().clone(), database));
         Ok(Session {
+            control: Arc::new(SessionControl::new(frontend.clone(), entry.clone())),
+            notices: Vec::new(),
             account: frontend.budget().account(&entry.options().user),
-            numbers,
+            numbers: Session::new_numbers(&frontend, &view),
+            view,
             temporary: crate::temporary::schema_name(frontend.node()),
             frontend,
             entry,
@@ -161,6 +192,34 @@ impl Session {
             seen: BTreeMap::new(),
             times: Vec::new(),
         })
+    }
+
+    pub(crate) fn new_numbers(frontend: &Frontend, catalog: &Arc<SessionCatalog>) -> Arc<SessionNumbers> {
+        Arc::new(SessionNumbers::new(Arc::new(OwnNumbers { catalog: catalog.clone(), blocks: frontend.blocks().clone() })))
+    }
+
+    /// The database that it is connected to.
+    pub fn database(&self) -> &str {
+        &self.entry.options().database
+    }
+
+    /// What exists for it: its database, after the changes of its transaction.
+    pub fn catalog(&self) -> Arc<Catalog> {
+        self.view.catalog()
+    }
+
+    pub(crate) fn stored_temporary(&self) -> String {
+        eddyline_protocol::database::stored_schema(self.database(), &self.temporary)
+    }
+
+    /// A connector's options with the values of the secrets that they name.
+    pub(crate) fn with_secrets(&self, spec: &ConnectorSpec) -> Result<ConnectorSpec> {
+        self.frontend.vault().reveal(spec, &self.view.stored().secrets)
+    }
+
+    /// What reaches it from outside: notifications, and the order to end.
+    pub fn inbox(&self) -> Arc<Inbox> {
+        self.entry.inbox().clone()
     }
 
     /// For BackendKeyData.
@@ -260,6 +319,12 @@ impl Session {
         self.variables.get(name).map(str::to_owned)
     }
 
+    /// The client's encoding, and how it wants values printed.
+    pub fn text_settings(&self) -> (ClientEncoding, TextStyle) {
+        let value = |name| self.variables.get(name).unwrap_or_default();
+        (ClientEncoding::named(value("client_encoding")).unwrap_or_default(), TextStyle::parse(text_style::SETTINGS.map(value)))
+    }
+
     /// Name and value of the variables that Postgres reports with ParameterStatus (`server_version`, `client_encoding`, `TimeZone`, ...)
     /// and that have changed since the last call; the first call gives all of them.
     pub fn reported_variables(&mut self) -> Vec<(&'static str, String)> {
@@ -318,6 +383,9 @@ impl Session {
         {
             prepared = bind();
         }
+        if !prepared.as_ref().is_ok_and(Prepared::ends_failure) {
+            self.transaction.check_alive()?;
+        }
         if let Err(e) = &prepared {
             self.failed(e);
             if e.sqlstate() == SqlState::INSUFFICIENT_PRIVILEGE {
@@ -353,15 +421,23 @@ impl Session {
         if matches!(prepared.kind(), "create" | "drop" | "store") {
             self.frontend.audit().statement(self.entry.options(), prepared.statement.text(), outcome.as_ref().err());
         }
-        outcome.map(|outcome| self.for_client(outcome).contained(self.protocol()).guarded_by((timer, deadline)))
+        let notices = std::mem::take(&mut self.notices);
+        outcome.map(|outcome| self.for_client(outcome.with_notices(notices)).contained(self.protocol()).guarded_by((timer, deadline)))
     }
 
-    /// The statements of one text that follow are one transaction, unless they say BEGIN and COMMIT themselves.
+    /// The statements that follow, of one text or up to a Sync, are one transaction, unless they say BEGIN and COMMIT themselves.
     pub fn begin_text(&mut self) {
-        if !self.transaction.is_open() {
-            self.transaction.begin_implicit(self.is_read_only());
+        self.begin_own();
+    }
+
+    /// Begins an implicit transaction unless one is open, and says whether it did.
+    pub(crate) fn begin_own(&mut self) -> bool {
+        let is_new = !self.transaction.is_open();
+        if is_new {
+            self.transaction.begin_implicit(self.is_read_only(), self.isolation());
             self.variables.begin();
         }
+        is_new
     }
 
     /// The text is over: what its statements have changed is written, or forgotten if one has failed.
@@ -372,9 +448,9 @@ impl Session {
         let cancel = self.entry.start("COMMIT");
         let _deadline = Deadline::start(self.variables.millis("statement_timeout"), &cancel);
         let protocol = self.protocol();
-        let ended = contained_future(protocol, crate::run::dml::end_block(self, &cancel)).await;
+        let ended = contained_future(protocol, crate::write::commit::end_block(self, &cancel)).await;
         self.entry.finish(self.transaction.status());
-        ended.map(|_| ())
+        ended.map(|ended| self.notices.extend(ended.notices))
     }
 
     /// Prepares and runs a statement without parameters: the simple query protocol, statement by statement.

@@ -4,8 +4,9 @@
 //! each change is applied exactly once.
 
 use crate::frontend::Frontend;
-use crate::run::{copy, dml, once};
+use crate::run::{copy, once};
 use crate::session::Session;
+use crate::write::{commit, constraints, locks, statement};
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, Int64Array, RecordBatch, StringArray, UInt32Array};
 use arrow::compute::take_record_batch;
 use arrow::datatypes::Int64Type;
@@ -13,10 +14,12 @@ use async_trait::async_trait;
 use eddyline_connect::{Batching, Changes, SinkOpening, SinkWriter, Written};
 use eddyline_expr::assignment::assign;
 use eddyline_protocol::control::DmlChanges;
+use eddyline_protocol::database::split_schema;
 use eddyline_protocol::plan::{SinkMode, change};
 use eddyline_protocol::rights::{Object, Right};
 use eddyline_protocol::{Relation, TableDesc};
 use eddyline_serving::reader::RelationReader;
+use eddyline_serving::write::rows::{from_given, with_row_id};
 use eddyline_serving::{Cancel, Freshness};
 use eddyline_sql::statement::CopyIn;
 use eddyline_types::{Chunk, Error, ObjectId, Result, SqlState};
@@ -45,7 +48,7 @@ struct TableWriter {
 
 /// What a batch does to the table.
 struct Prepared {
-    inserts: DmlChanges,
+    inserts: RecordBatch,
     /// Table keys, ascending.
     deletes: BinaryArray,
 }
@@ -69,9 +72,11 @@ impl TableWriter {
         if !may(Right::Insert) || self.opening.mode == SinkMode::Upserts && !may(Right::Delete) {
             return Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, format!("permission denied for table {}", table.name)));
         }
-        let session = once::own_session(&self.frontend)?;
+        let (database, schema) = split_schema(&table.schema_name);
+        let mut session = once::own_session(&self.frontend, database)?;
+        session.variables.set("on_duplicate_key", "overwrite")?;
         let names: Vec<String> = self.columns.iter().map(|at| table.columns[*at].name.clone()).collect();
-        let copy = copy::bind_columns(&session, &format!("{}.{}", copy::quoted(&table.schema_name), copy::quoted(&table.name)), &names)?;
+        let copy = copy::bind_columns(&session, &format!("{}.{}", copy::quoted(schema), copy::quoted(&table.name)), &names)?;
         Ok(Target { session, table, desc, copy, cancel: Cancel::default() })
     }
 
@@ -91,7 +96,10 @@ impl TableWriter {
             deletes = BinaryArray::from_iter_values(last.iter().filter(|(_, row)| is_delete(**row)).map(|(key, _)| key));
             puts = last.into_values().filter(|row| !is_delete(*row)).collect();
         }
-        let inserts = copy::new_rows(&target.session, &target.copy, take(puts)?, &target.cancel).await?.1.changes;
+        let inserts = copy::new_rows(&target.session, &target.copy, take(puts)?, &target.cancel).await?.1;
+        from_given(&target.table, inserts.clone(), &target.cancel)?;
+        let (table, rows) = (&target.table, with_row_id(&target.table, &inserts)?);
+        table.rules.checks.iter().try_for_each(|check| eddyline_serving::write::constraints::check_rows(table, check, &rows))?;
         Ok(Prepared { inserts, deletes })
     }
 
@@ -117,30 +125,32 @@ impl TableWriter {
         // The keys of clients start with a user's name.
         let key: ArrayRef = Arc::new(StringArray::from(vec![format!("\n{name}")]));
         let stored = desc.key_codec()?.encode(std::slice::from_ref(&key), 1)?;
-        let mut locks = dml::no_locks(&target.session);
-        dml::lock(&target.session, &mut locks, keys.id, Some(&stored), &target.cancel).await?;
+        let mut held = locks::none(&target.session);
+        locks::rows(&target.session, &mut held, keys.id, Some(&stored), &target.cancel).await?;
         let (_, found) = RelationReader::new(&serving.pin(&[keys.id], Freshness::Latest)?, keys.id)?.get(&stored, &[2]).await?;
         let before = found.column(0).as_primitive::<Int64Type>().iter().next().flatten();
         let number = |n: Option<i64>| Arc::new(Int64Array::from(vec![n])) as ArrayRef;
         // The time is one that no sweep reaches.
         let row = [("key", key.clone()), ("body", key), ("rows", number(value(before))), ("at", number(Some(i64::MAX)))];
-        let written = eddyline_serving::dml::from_given(&keys, RecordBatch::try_from_iter(row)?, &target.cancel)?;
-        dml::collect(&mut target.session, &keys, &desc, &written.changes, locks)?;
+        let written = from_given(&keys, RecordBatch::try_from_iter(row)?, &target.cancel)?;
+        target.session.transaction.keep(held);
+        constraints::collect(&mut target.session, &keys, &written.changes)?;
         Ok(before)
     }
 
     /// Adds a batch to the transaction.
     async fn collect(&self, target: &mut Target, prepared: Prepared) -> Result<()> {
-        let Target { session, table, desc, cancel, .. } = target;
+        let Target { session, table, cancel, .. } = target;
         if !prepared.deletes.is_empty() {
-            let mut locks = dml::no_locks(session);
-            dml::lock(session, &mut locks, table.id, Some(&prepared.deletes), cancel).await?;
+            let mut held = locks::none(session);
+            locks::rows(session, &mut held, table.id, Some(&prepared.deletes), cancel).await?;
             let reader = RelationReader::new(&self.frontend.serving().pin(&[table.id], Freshness::Latest)?, table.id)?;
             let (found, rows) = reader.get(&prepared.deletes, &(0..table.columns.len()).collect::<Vec<_>>()).await?;
-            let changes = DmlChanges { inserts: Vec::new(), changes: vec![Chunk::new(rows, vec![-1; found.len()].into())?] };
-            dml::collect(session, table, desc, &changes, locks)?;
+            let changes = DmlChanges::new(Vec::new(), vec![Chunk::new(rows, vec![-1; found.len()].into())?]);
+            session.transaction.keep(held);
+            constraints::collect(session, table, &changes)?;
         }
-        dml::insert(session, table, prepared.inserts, cancel).await.map(drop)
+        statement::insert(session, table, prepared.inserts, cancel).await.map(drop)
     }
 }
 
@@ -156,7 +166,7 @@ impl SinkWriter for TableWriter {
         // An earlier writer's transaction may still be on its way. It is in the same queue, so it is decided when this one is committed.
         target.session.begin_text();
         self.exchange(&mut target, &format!("{} opened", self.opening.name), |times| Some(times.unwrap_or(0) + 1)).await?;
-        dml::end_block(&mut target.session, &target.cancel).await?;
+        commit::end_block(&mut target.session, &target.cancel).await?;
         // This transaction only reads: it is not committed.
         target.session.begin_text();
         self.stored = self.exchange(&mut target, &self.opening.name, |position| position).await?;
@@ -181,7 +191,7 @@ impl SinkWriter for TableWriter {
             return Err(Error::unavailable("another writer of this sink has written to the table"));
         }
         self.collect(&mut target, prepared).await?;
-        dml::end_block(&mut target.session, &target.cancel).await?;
+        commit::end_block(&mut target.session, &target.cancel).await?;
         self.stored = Some(changes.end);
         Ok(Written::All)
     }

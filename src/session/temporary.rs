@@ -31,11 +31,14 @@ pub(crate) async fn drop_schema(coordinator: &dyn Coordinator, schema: &str) -> 
 }
 
 impl Frontend {
-    /// Drops temporary tables in the background: all of this node, or those of a session that has ended.
+    /// Drops temporary tables in the background: all of this node and what it has staged, or those of a session that has ended.
     pub fn drop_temporary(&self, of: Option<&str>) {
+        if of.is_none() {
+            self.discard_staged(None, std::time::Duration::ZERO);
+        }
         let catalog = self.catalog();
         let prefix = prefix(self.node());
-        let wanted = |s: &&String| s.starts_with(&prefix) && of.is_none_or(|of| *s == of);
+        let wanted = |s: &&String| eddyline_protocol::database::split_schema(s).1.starts_with(&prefix) && of.is_none_or(|of| *s == of);
         let schemas: Vec<String> = catalog.schemas.iter().filter(wanted).cloned().collect();
         if schemas.is_empty() {
             return;

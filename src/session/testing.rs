@@ -11,14 +11,15 @@ use arrow::util::display::{ArrayFormatter, FormatOptions};
 use async_trait::async_trait;
 use eddyline_protocol::TableWrite;
 use eddyline_protocol::catalog::CatalogChange;
-use eddyline_protocol::catalog::{Job, JobStatus};
+use eddyline_protocol::catalog::JobStatus;
 use eddyline_protocol::control::{DmlChanges, DmlSink, Written};
 use eddyline_protocol::node::NodeOrder;
-use eddyline_protocol::plan::NextIds;
-use eddyline_protocol::{Catalog, FragmentGraph, Frontier, Frontiers, Relation, Version, VersionDelta};
+use eddyline_protocol::{Catalog, Frontier, Frontiers, Version, VersionDelta};
+use eddyline_raft_meta::command::{Change, Command, NewRelation, Outcome as MetaOutcome};
+use eddyline_raft_meta::state::MetaState;
 use eddyline_serving::system::SystemState;
 use eddyline_store::{Store, StoreConfig};
-use eddyline_types::{Epoch, Error, JobId, NodeId, ObjectId, Result, SqlState, TableId};
+use eddyline_types::{Epoch, Error, JobId, NodeId, ObjectId, Result, SqlState};
 use futures::TryStreamExt;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,7 +35,7 @@ struct Cluster {
 struct State {
     catalog: Arc<Catalog>,
     frontiers: Arc<Frontiers>,
-    next: NextIds,
+    meta: MetaState,
     epoch: u64,
     row_id: i64,
 }
@@ -66,43 +67,30 @@ impl Coordinator for Cluster {
         Ok(())
     }
 
-    async fn create(&self, _: u64, relation: Relation, graph: Option<FragmentGraph>, _: Vec<Relation>, _: u32) -> Result<ObjectId> {
-        let mut state = self.state.lock();
-        let id = ObjectId(state.catalog.relations.len() as u32 + 1);
-        let (mut relation, before) = (relation, state.next);
-        relation.id = id;
-        relation.table = relation.table.map(|t| TableId(t.0 + before.table));
-        let mut next =
-            NextIds { fragment: before.fragment + 1, edge: before.edge + 1, operator: before.operator + 1, table: before.table + 1 };
-        let mut catalog = (*state.catalog).clone();
-        if let Some(mut graph) = graph {
-            assert!(graph.renumber(id.into(), &mut next, |r| catalog.output_of(r)), "the graph reads known relations");
-            graph.tables.iter().for_each(|t| self.store.register(t));
-            catalog
-                .jobs
-                .insert(id.into(), Arc::new(Job { id: id.into(), status: JobStatus::Running, parallelism: 1, graph: Arc::new(graph) }));
-        }
-        state.next = NextIds { fragment: next.fragment - 1, edge: next.edge - 1, operator: next.operator - 1, table: next.table - 1 };
-        catalog.relations.insert(id, Arc::new(relation));
-        catalog.version += 1;
-        state.catalog = Arc::new(catalog);
-        state.advance();
-        Ok(id)
+    async fn create(&self, _: u64, new: NewRelation) -> Result<ObjectId> {
+        let id = self.state.lock().meta.next_object;
+        self.apply(Change::CreateRelation(Box::new(new)))?;
+        self.apply(Change::SetJobStatus { jobs: vec![JobId(id)], status: JobStatus::Running }).map(|()| ObjectId(id))
     }
 
-    async fn drop_relations(&self, relations: Vec<ObjectId>, _: bool) -> Result<()> {
-        let mut state = self.state.lock();
-        let catalog = Arc::make_mut(&mut state.catalog);
-        relations.iter().for_each(|r| {
-            catalog.relations.remove(r);
-            catalog.jobs.remove(&JobId::from(*r));
-        });
-        catalog.version += 1;
-        Ok(())
+    async fn drop_relations(&self, ids: Vec<ObjectId>, _: bool) -> Result<()> {
+        self.apply(Change::DropRelations { ids })
     }
 
-    async fn change_catalog(&self, _: CatalogChange) -> Result<()> {
-        Err(Error::unsupported("nothing but relations here"))
+    async fn change_catalog(&self, change: CatalogChange) -> Result<()> {
+        self.apply(Change::Catalog(Box::new(change)))
+    }
+
+    fn parallelism(&self) -> u32 {
+        1
+    }
+
+    async fn open_gate(&self, _: u64, jobs: BTreeSet<JobId>, _: bool) -> Result<Vec<(JobId, u64)>> {
+        Ok(jobs.into_iter().map(|job| (job, 0)).collect())
+    }
+
+    async fn close_gate(&self, _: u64, changes: Option<Vec<CatalogChange>>) -> Result<()> {
+        self.change_catalog(CatalogChange::Batch(changes.unwrap_or_default())).await
     }
 
     async fn join(&self, _: BTreeSet<JobId>) -> Result<()> {
@@ -156,6 +144,17 @@ impl DmlSink for Cluster {
 }
 
 impl Cluster {
+    fn apply(&self, change: Change) -> Result<()> {
+        let mut state = self.state.lock();
+        if let Some(MetaOutcome::Refused(refusal)) = state.meta.apply(&Command { term: 0, changes: vec![change] }, 0).pop() {
+            return Err(refusal.to_error());
+        }
+        state.catalog = state.meta.catalog.clone();
+        state.catalog.jobs.values().flat_map(|job| &job.graph.tables).for_each(|table| self.store.register(table));
+        state.advance();
+        Ok(())
+    }
+
     fn put(&self, state: &mut State, relation: ObjectId, changes: &DmlChanges) -> Result<()> {
         let catalog = state.catalog.clone();
         let relation = &catalog.relations[&relation];

@@ -36,11 +36,10 @@ pub(crate) fn user_of<'a>(catalog: &'a Catalog, text: &str) -> Option<&'a str> {
 /// The only time that it is shown.
 pub(crate) async fn create(session: &mut Session, new: &CreateToken, cancel: &Cancel) -> Result<Outcome> {
     const TAG: &str = "CREATE TOKEN";
-    session.check_writable(TAG)?;
     let text = format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(random::<32>()?));
     let created_ms = clock::unix_millis();
     let expires_ms = new.expires_ms.unwrap_or(Some(created_ms + LIFETIME_MS));
     let token = Token { user: new.user.clone(), digest: digest_of(&text), created_ms, expires_ms };
-    cancel.race(session.frontend.coordinator().change_catalog(CatalogChange::CreateToken(new.name.clone(), token))).await?;
+    crate::ddl::change_one(session, CatalogChange::CreateToken(new.name.clone(), token), TAG, false, cancel).await?;
     texts(TAG, &COLUMNS, vec![vec![text]])
 }

@@ -1,15 +1,19 @@
-//! Transaction blocks: what BEGIN .. COMMIT promises here.
+//! The state of a transaction block.
 //!
-//! A block's changes are collected, laid over what its own statements read, and go into one epoch at COMMIT: all or nothing, for every reader and every view.
-//! Rows that it changes are locked until then. Views show the block's changes after COMMIT only. DDL takes effect at once.
+//! Its row changes are collected and laid over what its own statements read; its catalog changes are in [`crate::draft`]. At COMMIT both take effect
+//! together, for every reader and every view. What it has locked stays locked until then. Views show its rows after COMMIT only.
 
 use crate::budget::Charge;
 use crate::session::TransactionStatus;
+use crate::write::constraints::Deferred;
 use eddyline_protocol::control::DmlChanges;
 use eddyline_protocol::{Relation, TableDesc};
-use eddyline_serving::{Changes, Held};
+use eddyline_serving::write::reads::ReadLog;
+use eddyline_serving::{Changes, Held, ReadPoint};
+use eddyline_sql::statement::Isolation;
 use eddyline_types::{Error, ErrorKind, ObjectId, Result, SqlState};
 use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -20,29 +24,55 @@ const MAX_BYTES: usize = 512 << 20;
 #[derive(Default)]
 pub struct Transaction {
     open: bool,
-    /// Nobody said BEGIN: it is for the statements of one text.
+    /// Nobody said BEGIN: it is for one statement, one text, or the messages up to a Sync.
     implicit: bool,
     failed: AtomicBool,
     /// `None` outside a block: the session's default applies.
     read_only: Option<bool>,
     has_queried: bool,
     changes: Changes,
+    /// How often rows were collected.
+    writes: u64,
     /// With how many savepoints there were when each was taken.
     locks: Mutex<Vec<(usize, Held)>>,
-    /// Each with the changes and the access mode at its time.
-    savepoints: Vec<(String, Changes, Option<bool>)>,
+    savepoints: Vec<Savepoint>,
     /// Memory of the changes.
     held: Vec<Charge>,
+    pub(crate) isolation: Isolation,
+    /// From REPEATABLE READ on: what all its statements read.
+    pub(crate) snapshot: Option<ReadPoint>,
+    /// With SERIALIZABLE.
+    pub(crate) read_log: Option<Arc<ReadLog>>,
+    /// Tables that it has read ahead of their last checkpoint.
+    pub(crate) read_early: BTreeSet<ObjectId>,
+    pub(crate) deferred: Deferred,
+    /// Names what it stages, once there is something.
+    pub(crate) staging: Option<u64>,
+    /// What it has staged: nobody else can write that.
+    pub(crate) created: Vec<ObjectId>,
+    /// Tables with ON COMMIT DROP.
+    pub(crate) dropped_at_commit: Vec<ObjectId>,
+    /// Tables whose writers it keeps out.
+    pub(crate) exclusive: BTreeSet<ObjectId>,
 }
 
-/// What a block leaves when it ends.
-pub struct Ended {
-    /// Nothing if it had failed.
-    pub changes: Changes,
-    /// Locks of the rows that it has changed.
-    pub locks: Option<Held>,
-    /// Whether it had failed.
-    pub failed: bool,
+/// What ROLLBACK TO goes back to.
+struct Savepoint {
+    name: String,
+    changes: Changes,
+    read_only: Option<bool>,
+    deferred: Deferred,
+    exclusive: BTreeSet<ObjectId>,
+    session: SessionMark,
+}
+
+/// What a savepoint restores outside the transaction itself.
+#[derive(Clone, Default)]
+pub(crate) struct SessionMark {
+    pub catalog_changes: usize,
+    pub messages: usize,
+    pub cursors: Vec<String>,
+    pub variables: Arc<BTreeMap<String, String>>,
 }
 
 impl Transaction {
@@ -55,18 +85,15 @@ impl Transaction {
         }
     }
 
-    /// BEGIN. `false`: a block is open already. One that nobody began goes on as an ordinary one.
-    pub fn begin(&mut self, read_only: bool) -> bool {
-        let fresh = !self.open || self.implicit;
-        (self.open, self.implicit) = (true, false);
-        self.read_only.get_or_insert(read_only);
-        fresh
+    /// BEGIN, in a block that nobody began. `false`: somebody did.
+    pub fn make_explicit(&mut self) -> bool {
+        std::mem::replace(&mut self.implicit, false)
     }
 
-    /// Begins a block for the statements of one text.
-    pub fn begin_implicit(&mut self, read_only: bool) {
+    /// Begins a block that nobody has asked for.
+    pub fn begin_implicit(&mut self, read_only: bool, isolation: Isolation) {
         if !self.open {
-            (self.open, self.implicit, self.read_only) = (true, true, Some(read_only));
+            (self.open, self.implicit, self.read_only, self.isolation) = (true, true, Some(read_only), isolation);
         }
     }
 
@@ -91,14 +118,6 @@ impl Transaction {
     /// Whether a statement has failed.
     pub fn has_failed(&self) -> bool {
         self.failed.load(Ordering::Acquire)
-    }
-
-    /// The block ends.
-    pub fn end(&mut self) -> Ended {
-        let ended = std::mem::take(self);
-        let failed = ended.has_failed();
-        let locks = if failed { None } else { merged(ended.locks.into_inner()) };
-        Ended { changes: if failed { Changes::default() } else { ended.changes }, locks, failed }
     }
 
     /// Refuses everything in a failed block.
@@ -127,7 +146,7 @@ impl Transaction {
         self.has_queried = self.open;
     }
 
-    /// Whether a read-only block may still become read-write.
+    /// Whether its modes can still be changed.
     pub fn is_unused(&self) -> bool {
         !self.has_queried && self.savepoints.is_empty()
     }
@@ -147,10 +166,10 @@ impl Transaction {
         }
     }
 
-    /// Collects a statement's changes, with the locks of their rows.
-    pub fn collect(&mut self, relation: &Arc<Relation>, desc: &TableDesc, changes: &DmlChanges, locks: Held, held: Charge) -> Result<()> {
-        self.keep(locks);
+    /// Collects a statement's changes.
+    pub fn collect(&mut self, relation: &Arc<Relation>, desc: &TableDesc, changes: &DmlChanges, held: Charge) -> Result<()> {
         self.held.push(held);
+        self.writes += 1;
         self.changes.add(relation, desc, changes)?;
         if self.changes.bytes() > MAX_BYTES {
             return Err(Error::new(
@@ -163,54 +182,55 @@ impl Transaction {
         Ok(())
     }
 
-    /// What was collected so far; the block has changed nothing any more.
-    pub fn take_collected(&mut self) -> (Changes, Option<Held>) {
-        self.savepoints.clear();
-        (std::mem::take(&mut self.changes), merged(std::mem::take(self.locks.get_mut())))
+    /// Grows with every statement that changes rows.
+    pub fn writes(&self) -> u64 {
+        self.writes
+    }
+
+    /// What it has collected, and its locks.
+    pub fn into_writes(self) -> (Changes, Option<Held>) {
+        let locks = self.locks.into_inner().into_iter().map(|(_, held)| held).reduce(|mut all, held| {
+            all.merge(held);
+            all
+        });
+        (self.changes, locks)
     }
 
     /// A table is gone, and with it what was to be changed in it.
     pub fn forget(&mut self, table: ObjectId) {
         self.changes.forget(table);
-        self.savepoints.iter_mut().for_each(|(_, changes, _)| changes.forget(table));
     }
 
     /// SAVEPOINT. Names may repeat: the newest counts.
-    pub fn savepoint(&mut self, name: &str) {
-        self.savepoints.push((name.to_owned(), self.changes.clone(), self.read_only));
+    pub(crate) fn savepoint(&mut self, name: &str, session: SessionMark) {
+        let (changes, deferred, exclusive) = (self.changes.clone(), self.deferred.clone(), self.exclusive.clone());
+        self.savepoints.push(Savepoint { name: name.to_owned(), changes, read_only: self.read_only, deferred, exclusive, session });
     }
 
     fn find(&self, name: &str) -> Result<usize> {
-        let found = self.savepoints.iter().rposition(|(n, ..)| n == name);
+        let found = self.savepoints.iter().rposition(|savepoint| savepoint.name == name);
         found.ok_or_else(|| Error::user(SqlState("3B001"), format!("savepoint \"{name}\" does not exist")))
     }
 
     /// ROLLBACK TO SAVEPOINT: the savepoint stays, an error since then is forgiven, and locks since then are given back.
-    pub fn rollback_to(&mut self, name: &str) -> Result<()> {
+    pub(crate) fn rollback_to(&mut self, name: &str) -> Result<SessionMark> {
         let at = self.find(name)?;
-        self.read_only = self.savepoints[at].2;
         self.savepoints.truncate(at + 1);
-        self.changes = self.savepoints[at].1.clone();
+        let Savepoint { changes, read_only, deferred, exclusive, session, .. } = &self.savepoints[at];
+        (self.changes, self.read_only, self.deferred, self.exclusive) = (changes.clone(), *read_only, deferred.clone(), exclusive.clone());
         self.locks.get_mut().retain(|(savepoints, _)| *savepoints <= at);
         self.failed.store(false, Ordering::Release);
-        Ok(())
+        Ok(session.clone())
     }
 
     /// RELEASE SAVEPOINT.
     pub fn release(&mut self, name: &str) -> Result<()> {
         let at = self.find(name)?;
-        self.read_only = self.savepoints[at].2;
+        self.read_only = self.savepoints[at].read_only;
         self.savepoints.truncate(at);
         self.locks.get_mut().iter_mut().for_each(|(savepoints, _)| *savepoints = at.min(*savepoints));
         Ok(())
     }
-}
-
-fn merged(locks: Vec<(usize, Held)>) -> Option<Held> {
-    locks.into_iter().map(|(_, held)| held).reduce(|mut all, held| {
-        all.merge(held);
-        all
-    })
 }
 
 #[cfg(test)]
@@ -222,26 +242,17 @@ mod tests {
         let mut block = Transaction::default();
         block.fail();
         assert_eq!(block.status(), TransactionStatus::Idle, "a statement outside a block fails alone");
-        assert!(block.begin(true) && !block.begin(false));
-        assert_eq!(block.read_only(), Some(true));
-        block.savepoint("a");
-        block.savepoint("b");
+        block.begin_implicit(true, Isolation::default());
+        assert_eq!((block.status(), block.is_open()), (TransactionStatus::Idle, true));
+        assert!(block.make_explicit() && !block.make_explicit());
+        assert_eq!((block.status(), block.read_only()), (TransactionStatus::Open, Some(true)));
+        block.savepoint("a", SessionMark::default());
+        block.savepoint("b", SessionMark::default());
         block.fail();
         assert_eq!(block.check_alive().expect_err("failed").sqlstate(), SqlState::IN_FAILED_TRANSACTION);
         block.rollback_to("a").expect("it is there");
         assert!(block.check_alive().is_ok() && block.release("b").is_err());
         block.fail();
-        assert!(block.end().failed);
-        assert_eq!(block.status(), TransactionStatus::Idle);
-        assert_eq!(block.read_only(), None);
-    }
-
-    #[test]
-    fn a_text_with_several_statements_is_a_block_that_nobody_sees() {
-        let mut block = Transaction::default();
-        block.begin_implicit(false);
-        assert_eq!((block.status(), block.is_open()), (TransactionStatus::Idle, true));
-        assert!(block.begin(false), "BEGIN makes it an ordinary one");
-        assert_eq!(block.status(), TransactionStatus::Open);
+        assert_eq!(block.status(), TransactionStatus::Failed);
     }
 }

@@ -1,11 +1,11 @@
 //! The steps of an upgrade that need a running database. A frontend runs them at every start, before it accepts clients.
 
+use crate::ddl::replace;
 use crate::frontend::{DATABASE, Frontend, Protocol, SessionOptions};
-use crate::run::{recover, replace};
+use crate::run::recover;
+use eddyline_protocol::JobStatus;
 use eddyline_protocol::catalog::CatalogChange;
-use eddyline_protocol::{JobStatus, RelationKind};
 use eddyline_serving::Cancel;
-use eddyline_sql::statement::Replace;
 use eddyline_sql::upgrade::{AWAITS_REBUILD, repaired_defaults};
 use eddyline_types::{ErrorKind, ObjectId, Result};
 
@@ -13,7 +13,7 @@ impl Frontend {
     /// Repairs misread defaults and rebuilds migrated views. A view that cannot be rebuilt stays quarantined and readable.
     pub async fn finish_upgrade(&self) -> Result<()> {
         self.repair_defaults().await?;
-        let catalog = self.catalog();
+        let catalog = self.default_catalog();
         let status = JobStatus::Quarantined { reason: AWAITS_REBUILD.into() };
         let awaits = |id: &ObjectId| catalog.jobs.get(&(*id).into()).is_some_and(|job| job.status == status);
         for relations in recover::left(&catalog).into_iter().filter(|group| group.first().is_some_and(awaits)) {
@@ -30,8 +30,7 @@ impl Frontend {
         let options =
             SessionOptions { protocol: Protocol::Http, user: "root".into(), database: DATABASE.into(), peer: "upgrade".into(), settings };
         // Sinks are rebuilt too: that release had only `blackhole`, so nothing is delivered twice.
-        let all = Replace { statement: None, kind: RelationKind::MaterializedView, relations };
-        replace::replace(&mut self.open(options)?, &all, &Cancel::default()).await.map(drop)
+        replace::rebuild(&mut self.open(options)?, relations, &Cancel::default()).await.map(drop)
     }
 
     async fn repair_defaults(&self) -> Result<()> {

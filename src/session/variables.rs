@@ -39,28 +39,26 @@ const fn reported(name: &'static str, default: &'static str, kind: Kind, descrip
 /// The version of Postgres whose catalog and behaviour clients may expect.
 pub const SERVER_VERSION: &str = "15.0";
 
+/// For what only tunes PostgreSQL's planner, storage or log.
+const NO_EFFECT: &str = "Accepted; it cannot change a result.";
+
 const ISOLATION: Kind = Kind::Choice(&["read committed", "read uncommitted", "repeatable read", "serializable"]);
 
-/// By lower-case name, in SHOW ALL's order.
+/// By lower-case name.
 const SPECS: &[Spec] = &[
     reported("application_name", "", Kind::Text, "Name of the application, for people."),
     spec("background_ddl", "off", Kind::Bool, "CREATE MATERIALIZED VIEW returns when its job has begun."),
     spec("batch_parallelism", "default", Kind::Text, "Accepted; queries use --query-threads."),
     spec("bytea_output", "hex", Kind::Choice(&["hex", "escape"]), "Text form of bytea."),
     spec("check_function_bodies", "on", Kind::Bool, "Accepted without effect."),
-    reported(
-        "client_encoding",
-        "UTF8",
-        Kind::Choice(&["UTF8", "UTF-8", "utf8", "utf-8", "UNICODE", "unicode", "SQL_ASCII"]),
-        "Encoding of the client.",
-    ),
+    reported("client_encoding", "UTF8", Kind::Text, "Encoding of the client."),
     spec("client_min_messages", "notice", Kind::Text, "Accepted; all notices are sent."),
-    reported("datestyle", "ISO, MDY", Kind::Text, "Text form of dates; only ISO is given."),
-    spec("default_transaction_isolation", "read committed", ISOLATION, "Accepted; every statement reads whole epochs."),
+    reported("datestyle", "ISO, MDY", Kind::Text, "Text form of dates; only ISO, MDY."),
+    spec("default_transaction_isolation", "read committed", ISOLATION, "The isolation level that transactions start with."),
     reported("default_transaction_read_only", "off", Kind::Bool, "Transactions start read only."),
     spec("enable_share_plan", "on", Kind::Bool, "Accepted without effect."),
     spec("escape_string_warning", "on", Kind::Bool, "Accepted without effect."),
-    spec("extra_float_digits", "1", Kind::Integer, "Text form of floats: the shortest that reads back the same."),
+    spec("extra_float_digits", "1", Kind::Integer, "Text form of floats; above 0 the shortest that reads back the same."),
     spec(
         "idle_in_transaction_session_timeout",
         "5min",
@@ -94,6 +92,12 @@ const SPECS: &[Spec] = &[
     spec("lock_timeout", "0", Kind::Millis, "How long a statement waits for rows that others are changing; 0: as long as they do."),
     spec("max_identifier_length", "63", Kind::ReadOnly, "Longest name in bytes."),
     spec("max_index_keys", "32", Kind::ReadOnly, "Most columns of a key that drivers may expect."),
+    spec(
+        "on_duplicate_key",
+        "overwrite",
+        Kind::Choice(&["overwrite", "error"]),
+        "What INSERT does with an existing primary key, unless the table has an ON CONFLICT policy.",
+    ),
     spec("query_mode", "auto", Kind::Choice(&["auto", "local", "distributed"]), "Accepted without effect."),
     spec(
         "read_freshness",
@@ -113,6 +117,7 @@ const SPECS: &[Spec] = &[
     spec("sink_decouple", "default", Kind::Text, "Accepted without effect."),
     reported("standard_conforming_strings", "on", Kind::Choice(&["on"]), "Backslashes in '...' are characters."),
     spec("statement_timeout", "0", Kind::Millis, "A statement that runs longer is cancelled; 0: never."),
+    spec("streaming_max_parallelism", "256", Kind::Integer, NO_EFFECT),
     spec("streaming_parallelism", "default", Kind::Text, "Shards of the parallel fragments of what is created; default: --parallelism."),
     spec("streaming_rate_limit", "default", Kind::Text, "Accepted without effect."),
     spec("streaming_use_arrangement_backfill", "on", Kind::Bool, "Accepted without effect."),
@@ -135,6 +140,41 @@ const SPECS: &[Spec] = &[
         "checkpoint: the same as read_freshness = committed.",
     ),
     spec("xmloption", "content", Kind::Text, "Accepted without effect."),
+    spec("default_table_access_method", "heap", Kind::Choice(&["heap"]), NO_EFFECT),
+    spec("default_tablespace", "", Kind::Choice(&["", "pg_default"]), NO_EFFECT),
+    spec("default_transaction_deferrable", "off", Kind::Bool, NO_EFFECT),
+    spec("default_with_oids", "off", Kind::Choice(&["off"]), NO_EFFECT),
+    spec("transaction_timeout", "0", Kind::Choice(&["0"]), "Only 0; see idle_in_transaction_session_timeout."),
+    spec("default_statistics_target", "100", Kind::Text, NO_EFFECT),
+    spec("default_toast_compression", "pglz", Kind::Text, NO_EFFECT),
+    spec("deadlock_timeout", "1s", Kind::Text, NO_EFFECT),
+    spec("effective_cache_size", "4GB", Kind::Text, NO_EFFECT),
+    spec("effective_io_concurrency", "1", Kind::Text, NO_EFFECT),
+    spec("enable_bitmapscan", "on", Kind::Bool, NO_EFFECT),
+    spec("enable_hashagg", "on", Kind::Bool, NO_EFFECT),
+    spec("enable_hashjoin", "on", Kind::Bool, NO_EFFECT),
+    spec("enable_indexonlyscan", "on", Kind::Bool, NO_EFFECT),
+    spec("enable_indexscan", "on", Kind::Bool, NO_EFFECT),
+    spec("enable_material", "on", Kind::Bool, NO_EFFECT),
+    spec("enable_mergejoin", "on", Kind::Bool, NO_EFFECT),
+    spec("enable_nestloop", "on", Kind::Bool, NO_EFFECT),
+    spec("enable_seqscan", "on", Kind::Bool, NO_EFFECT),
+    spec("enable_sort", "on", Kind::Bool, NO_EFFECT),
+    spec("from_collapse_limit", "8", Kind::Text, NO_EFFECT),
+    spec("geqo", "on", Kind::Bool, NO_EFFECT),
+    spec("join_collapse_limit", "8", Kind::Text, NO_EFFECT),
+    spec("log_min_duration_statement", "-1", Kind::Text, NO_EFFECT),
+    spec("log_min_messages", "warning", Kind::Text, NO_EFFECT),
+    spec("log_statement", "none", Kind::Text, NO_EFFECT),
+    spec("maintenance_work_mem", "64MB", Kind::Text, NO_EFFECT),
+    spec("max_parallel_workers_per_gather", "2", Kind::Text, NO_EFFECT),
+    spec("plan_cache_mode", "auto", Kind::Text, NO_EFFECT),
+    spec("random_page_cost", "4", Kind::Text, NO_EFFECT),
+    spec("seq_page_cost", "1", Kind::Text, NO_EFFECT),
+    spec("tcp_keepalives_count", "0", Kind::Text, NO_EFFECT),
+    spec("tcp_keepalives_interval", "0", Kind::Text, NO_EFFECT),
+    spec("temp_buffers", "8MB", Kind::Text, NO_EFFECT),
+    spec("work_mem", "4MB", Kind::Text, NO_EFFECT),
 ];
 
 /// The value of `role` before SET ROLE.
@@ -277,6 +317,11 @@ impl Variables {
         }
     }
 
+    /// ROLLBACK TO SAVEPOINT.
+    pub fn restore(&mut self, values: Arc<BTreeMap<String, String>>) {
+        self.values = values;
+    }
+
     /// A transaction ends: SET LOCAL is undone, and after a rollback every SET of the transaction.
     pub fn end(&mut self, committed: bool) {
         let saved = self.saved.take();
@@ -296,7 +341,8 @@ impl Variables {
 
     /// Name, value and description of all listed variables.
     pub fn show_all(&self) -> Vec<(&'static str, String, &'static str)> {
-        SPECS.iter().map(|s| (spelling(s.name), self.values.get(s.name).cloned().unwrap_or_default(), s.description)).collect()
+        let listed = self.values.iter().filter_map(|(name, value)| Some((SPECS.iter().find(|s| s.name == name)?, value)));
+        listed.map(|(s, value)| (spelling(s.name), value.clone(), s.description)).collect()
     }
 
     /// Reported variables whose value the client has not been told.
@@ -334,7 +380,7 @@ fn unknown(name: &str) -> Error {
 }
 
 /// The value in its canonical form.
-fn checked(name: &str, value: &str) -> Result<String> {
+pub(crate) fn checked(name: &str, value: &str) -> Result<String> {
     let Some(spec) = SPECS.iter().find(|s| s.name == name) else {
         // As in Postgres, a name with a dot is the user's own.
         return if name.contains('.') { Ok(value.to_owned()) } else { Err(unknown(name)) };
@@ -342,6 +388,11 @@ fn checked(name: &str, value: &str) -> Result<String> {
     let invalid = || Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("invalid value for parameter \"{name}\": \"{value}\""));
     match spec.kind {
         Kind::Text if name == "timezone" => eddyline_types::time_zone::setting(value).ok_or_else(invalid),
+        Kind::Text if name == "client_encoding" => Ok(eddyline_types::client_encoding::ClientEncoding::named(value)?.name().to_owned()),
+        Kind::Text if name == "datestyle" => date_style(value).ok_or_else(invalid)?,
+        Kind::Integer if name == "extra_float_digits" && !value.trim().parse().is_ok_and(|digits: i8| (-15..=3).contains(&digits)) => {
+            Err(invalid())
+        }
         Kind::Text if name == "eddy_disabled_rule" => {
             let mut known = eddyline_expr::rules::LOGICAL.into_iter().chain(eddyline_expr::rules::PHYSICAL).chain([""]);
             known.find(|rule| rule.eq_ignore_ascii_case(value)).map(str::to_owned).ok_or_else(invalid)
@@ -362,30 +413,42 @@ fn checked(name: &str, value: &str) -> Result<String> {
                 "false" | "no" | "0" if choices.contains(&"off") => "off",
                 other => other,
             };
-            // Names of encodings are compared by their letters and digits: drivers write 'utf-8', with the quotes.
-            let encoding: String = lower.chars().filter(|c| c.is_alphanumeric() || *c == '_').collect();
-            let lower = if name == "client_encoding" { encoding.as_str() } else { lower };
-            let found = choices.iter().find(|c| c.to_lowercase() == lower);
-            found
-                .map(|c| if name == "client_encoding" && *c != "SQL_ASCII" { "UTF8".to_owned() } else { (*c).to_owned() })
-                .ok_or_else(|| invalid().with_hint(format!("Available values: {}.", choices.join(", "))))
+            let found = choices.iter().find(|choice| **choice == lower).map(|choice| (*choice).to_owned());
+            found.ok_or_else(|| invalid().with_hint(format!("Available values: {}.", choices.join(", "))))
         }
     }
 }
 
+/// Only the default is implemented: another style or order would change results.
+fn date_style(value: &str) -> Option<Result<String>> {
+    for word in value.to_lowercase().split([',', ' ']).filter(|word| !word.is_empty()) {
+        match word {
+            "iso" | "mdy" | "us" | "noneuro" | "noneuropean" | "default" => {}
+            "sql" | "postgres" | "german" | "dmy" | "ymd" | "euro" | "european" => {
+                return Some(Err(
+                    Error::unsupported(format!("DateStyle \"{value}\" is not supported")).with_hint("Use to_char and to_date.")
+                ));
+            }
+            _ => return None,
+        }
+    }
+    Some(Ok("ISO, MDY".to_owned()))
+}
+
 fn parse_millis(value: &str) -> Option<u64> {
     let value = value.trim().to_lowercase();
-    let digits = value.find(|c: char| !c.is_ascii_digit()).unwrap_or(value.len());
-    let number: u64 = value[..digits].parse().ok()?;
+    let digits = value.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(value.len());
+    let number: f64 = value[..digits].parse().ok()?;
     let factor = match value[digits..].trim() {
-        "" | "ms" => 1,
-        "s" => 1000,
-        "min" => 60_000,
-        "h" => 3_600_000,
-        "d" => 86_400_000,
+        "us" => 0.001,
+        "" | "ms" => 1.0,
+        "s" => 1e3,
+        "min" => 60e3,
+        "h" => 3600e3,
+        "d" => 86400e3,
         _ => return None,
     };
-    number.checked_mul(factor)
+    Some((number * factor).round()).filter(|millis| *millis < u64::MAX as f64).map(|millis| millis as u64)
 }
 
 fn show_millis(millis: u64) -> String {

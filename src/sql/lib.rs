@@ -16,8 +16,9 @@ pub mod upgrade;
 #[cfg(test)]
 mod tests;
 
+pub use bind::ddl::qualify::qualified;
 pub(crate) use bind::shown as bind_output_name;
-pub use bind::{bind, with_readers, without, without_secrets};
+pub use bind::{bind, plan_index, with_readers, without, without_secrets};
 pub use parse::{parse, parse_within, weight};
 pub use statement::{BindContext, Bound, NoSystemTables, Parsed, SystemTables};
 pub use stream::explain::without_marks;

@@ -30,6 +30,8 @@ use tokio::sync::mpsc;
 const MERGE_ROWS: usize = 4096;
 /// Blocks of the first request of an input.
 const READ_BLOCKS: usize = 16;
+/// Blocks that all inputs together read ahead.
+const AHEAD_BLOCKS: usize = 256;
 /// Of the time of one core while the version is in shape.
 const SHARE: f64 = 0.5;
 /// With more runs to read than this, a compaction does not rest.
@@ -128,6 +130,7 @@ impl Merge {
     async fn table(&self, table: TableId, chains: &[VecDeque<Arc<SstFile>>], output: &mut Output<'_>) -> Result<()> {
         let (schema, epoch, prefix) = self.shape(table, chains).await?;
         let range = (self.first_keys.get(&table).map_or(Bound::Unbounded, |key| Bound::Included(key.clone())), Bound::Unbounded);
+        let most_ahead = (AHEAD_BLOCKS / chains.len().max(1)).max(2);
         let source = |files: &VecDeque<Arc<SstFile>>| {
             Source::Files(Box::new(FileChain {
                 table,
@@ -136,7 +139,8 @@ impl Merge {
                 columns: None,
                 schema: Some(schema.clone()),
                 reverse: false,
-                ahead: READ_BLOCKS,
+                ahead: READ_BLOCKS.min(most_ahead),
+                most_ahead,
                 keep: 0,
                 ready: VecDeque::new(),
                 current: None,

@@ -99,8 +99,8 @@ pub(crate) struct Merge {
 
 /// Wins in a row before a longer stretch is looked for: the search costs a few comparisons.
 const STREAK: u32 = 3;
-/// Blocks held at most by pending output.
-const HELD_BLOCKS: usize = 512;
+/// Blocks held at most by pending output, beside the current one of each input.
+const HELD_BLOCKS: usize = 128;
 
 impl Merge {
     /// A merge of so many inputs; of equal keys and epochs none may exist in two of them.
@@ -149,7 +149,7 @@ impl Merge {
     /// Goes on until rows are ready or a block is needed.
     pub(crate) fn step(&mut self) -> Result<Step> {
         loop {
-            let is_full = self.pending >= self.options.batch_rows || self.held.len() >= HELD_BLOCKS;
+            let is_full = self.pending >= self.options.batch_rows || self.held.len() >= HELD_BLOCKS + self.inputs.len();
             if is_full && self.options.history.is_none() {
                 return self.flush();
             }

@@ -149,6 +149,7 @@ fn file_sources(snapshot: &Snapshot, table: TableId, stored: &SchemaRef, options
             schema: Some(stored.clone()),
             reverse: options.reverse,
             ahead: 1,
+            most_ahead: crate::source::MOST_BLOCKS,
             keep: KEEP_BLOCKS,
             ready: VecDeque::new(),
             current: None,

@@ -13,7 +13,7 @@ use std::sync::Arc;
 /// Bytes that one request of a long scan reads.
 const READ_BYTES: u64 = 1 << 20;
 /// Blocks of one request at most.
-const MOST_BLOCKS: usize = 256;
+pub(crate) const MOST_BLOCKS: usize = 256;
 /// Blocks of one chain that a scan puts into the cache.
 pub(crate) const KEEP_BLOCKS: usize = 16;
 
@@ -47,6 +47,8 @@ pub(crate) struct FileChain {
     pub reverse: bool,
     /// Blocks of the next request, doubled each time.
     pub ahead: usize,
+    /// What `ahead` grows to. Blocks are held decoded, however well they were compressed.
+    pub most_ahead: usize,
     /// So many blocks go whole into the cache; the rest of a long scan streams past it, wanted columns only, and pushes nothing out.
     pub keep: usize,
     pub ready: VecDeque<Arc<Block>>,
@@ -101,7 +103,7 @@ impl FileChain {
         };
         let numbers = if self.reverse { left.end - count..left.end } else { left.start..left.start + count };
         *left = if self.reverse { left.start..numbers.start } else { numbers.end..left.end };
-        self.ahead = (self.ahead * 2).min(MOST_BLOCKS);
+        self.ahead = (self.ahead * 2).min(self.most_ahead);
         let mut blocks = vec![];
         if self.keep > 0 {
             self.keep = self.keep.saturating_sub(count);

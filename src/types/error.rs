@@ -68,7 +68,7 @@ states! {
     DATA_EXCEPTION = "22000", STRING_TRUNCATION = "22001", NUMERIC_OUT_OF_RANGE = "22003", NULL_NOT_ALLOWED = "22004",
     INVALID_DATETIME = "22007", DATETIME_OVERFLOW = "22008", DIVISION_BY_ZERO = "22012",
     INVALID_PARAMETER_VALUE = "22023", INVALID_TEXT = "22P02", INVALID_BINARY = "22P03", BAD_COPY_FORMAT = "22P04",
-    NOT_NULL_VIOLATION = "23502", UNIQUE_VIOLATION = "23505", CHECK_VIOLATION = "23514",
+    NOT_NULL_VIOLATION = "23502", FOREIGN_KEY_VIOLATION = "23503", UNIQUE_VIOLATION = "23505", CHECK_VIOLATION = "23514",
     ACTIVE_TRANSACTION = "25001", READ_ONLY_TRANSACTION = "25006", NO_ACTIVE_TRANSACTION = "25P01", IN_FAILED_TRANSACTION = "25P02",
     INVALID_STATEMENT_NAME = "26000", DEPENDENT_OBJECTS = "2BP01", INVALID_CURSOR_NAME = "34000",
     INVALID_CATALOG_NAME = "3D000", INVALID_SCHEMA_NAME = "3F000", SERIALIZATION_FAILURE = "40001",
@@ -79,7 +79,7 @@ states! {
     AMBIGUOUS_COLUMN = "42702", AMBIGUOUS_FUNCTION = "42725", DUPLICATE_FUNCTION = "42723", INVALID_FUNCTION_DEFINITION = "42P13", INVALID_COLUMN_REFERENCE = "42P10", INVALID_TABLE_DEFINITION = "42P16",
     INVALID_OBJECT_DEFINITION = "42P17", INDETERMINATE_DATATYPE = "42P18",
     OUT_OF_MEMORY = "53200", DISK_FULL = "53100", TOO_MANY_CONNECTIONS = "53300", LIMIT_EXCEEDED = "54000", STATEMENT_TOO_COMPLEX = "54001",
-    OBJECT_IN_USE = "55006", NOT_IN_PREREQUISITE_STATE = "55000", CANT_CHANGE_PARAM = "55P02",
+    OBJECT_IN_USE = "55006", NOT_IN_PREREQUISITE_STATE = "55000", CANT_CHANGE_PARAM = "55P02", LOCK_NOT_AVAILABLE = "55P03",
     QUERY_CANCELED = "57014", ADMIN_SHUTDOWN = "57P01", CANNOT_CONNECT_NOW = "57P03",
     IO_ERROR = "58030", PROTOCOL_VIOLATION = "08P01", INTERNAL_ERROR = "XX000", DATA_CORRUPTED = "XX001",
 }
@@ -96,12 +96,23 @@ struct Inner {
     detail: Option<String>,
     hint: Option<String>,
     position: Option<u32>,
+    object: Option<Box<ErrorObject>>,
+}
+
+/// What a constraint violation is about. Only the frontend that found it knows: it is not serialized.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub struct ErrorObject {
+    pub schema: String,
+    pub table: String,
+    pub column: Option<String>,
+    pub constraint: Option<String>,
 }
 
 impl Error {
     /// An error of the given kind and SQLSTATE.
     pub fn new(kind: ErrorKind, sqlstate: SqlState, message: impl Into<String>) -> Self {
-        Error(Box::new(Inner { kind, sqlstate, message: message.into(), detail: None, hint: None, position: None }))
+        Error(Box::new(Inner { kind, sqlstate, message: message.into(), detail: None, hint: None, position: None, object: None }))
     }
 
     /// The user's statement or data are wrong.
@@ -197,6 +208,17 @@ impl Error {
     pub fn position(&self) -> Option<u32> {
         self.0.position
     }
+
+    /// Names the table, and the column or constraint.
+    pub fn with_object(mut self, object: ErrorObject) -> Self {
+        self.0.object = Some(Box::new(object));
+        self
+    }
+
+    /// See [`Error::with_object`].
+    pub fn object(&self) -> Option<&ErrorObject> {
+        self.0.object.as_deref()
+    }
 }
 
 impl fmt::Display for Error {
@@ -231,7 +253,7 @@ impl<'de> Deserialize<'de> for Error {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> std::result::Result<Self, D::Error> {
         let (kind, code, message, detail, hint, position) = Deserialize::deserialize(deserializer)?;
         let code: String = code;
-        Ok(Error(Box::new(Inner { kind, sqlstate: SqlState::of_code(&code), message, detail, hint, position })))
+        Ok(Error(Box::new(Inner { kind, sqlstate: SqlState::of_code(&code), message, detail, hint, position, object: None })))
     }
 }
 

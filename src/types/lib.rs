@@ -8,8 +8,10 @@
 
 pub mod chunk;
 pub mod chunk_text;
+pub mod client_encoding;
 pub mod epoch;
 pub mod error;
+pub mod identifier;
 pub mod ids;
 pub mod json;
 pub mod key;
@@ -17,6 +19,7 @@ pub mod map;
 pub mod network;
 pub mod origin;
 pub mod sql_types;
+pub mod text_style;
 pub mod time_parse;
 pub mod time_zone;
 pub mod value_parse;
@@ -25,7 +28,7 @@ pub mod vnode;
 
 pub use chunk::Chunk;
 pub use epoch::Epoch;
-pub use error::{Error, ErrorKind, Result, SqlState};
+pub use error::{Error, ErrorKind, ErrorObject, Result, SqlState};
 pub use ids::{DomainId, EdgeId, FragmentId, JobId, NodeId, ObjectId, OperatorId, ShardId, TableId};
 pub use key::{KeyCodec, KeyField, KeyRange, TableKeyCodec};
 pub use vnode::{VNODE_COUNT, VNode};

@@ -55,6 +55,8 @@ pub enum TextColumn<'a> {
     Network(&'a FixedSizeBinaryArray),
     /// `(1,a,)`.
     Struct(&'a StructArray, Vec<TextColumn<'a>>),
+    /// In another style than the default one.
+    Styled(Box<TextColumn<'a>>, crate::text_style::TextStyle),
     /// Types that SQL has no text for: Arrow's.
     Other(&'a dyn Array),
 }
@@ -259,6 +261,7 @@ impl<'a> TextColumn<'a> {
             TextColumn::Map(a, parts) => write_map(a, parts, row, out),
             TextColumn::Network(a) => out.extend(Network::decode(a.value(row)).text(a.value_length() == CIDR_BYTES).bytes()),
             TextColumn::Struct(a, fields) => write_struct(a, fields, row, out),
+            TextColumn::Styled(column, style) => style.write(column, row, out),
             TextColumn::Other(a) => match arrow::util::display::array_value_to_string(*a, row) {
                 Ok(text) => out.extend_from_slice(text.as_bytes()),
                 Err(e) => put(out, format_args!("<{e}>")),
@@ -282,12 +285,12 @@ fn write_hex(bytes: &[u8], out: &mut Vec<u8>) {
     }
 }
 
-fn put(out: &mut Vec<u8>, arguments: std::fmt::Arguments<'_>) {
+pub(crate) fn put(out: &mut Vec<u8>, arguments: std::fmt::Arguments<'_>) {
     out.write_fmt(arguments).expect("writing to a vector cannot fail");
 }
 
 /// `scientific` holds the shortest digits (`1.25e-7`); exponents from -4 up to `plain_digits` are written in full, as Postgres does.
-fn write_float(value: f64, scientific: &str, plain_digits: i32, out: &mut Vec<u8>) {
+pub(crate) fn write_float(value: f64, scientific: &str, plain_digits: i32, out: &mut Vec<u8>) {
     if !value.is_finite() {
         let text: &[u8] = if value.is_nan() {
             b"NaN"

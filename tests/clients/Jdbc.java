@@ -29,6 +29,22 @@ public class Jdbc {
     t("getPrimaryKeys", ()->atLeast(1,m.getPrimaryKeys(null,"public","c_jdbc")));
     t("getIndexInfo", ()->atLeast(1,m.getIndexInfo(null,"public","c_jdbc",false,false)));
     t("getImportedKeys", ()->n(m.getImportedKeys(null,"public","c_jdbc")));
+    t("keys and indexes by name", ()->{
+      s.execute("drop table if exists c_jdbc_child; create table c_jdbc_child (id int primary key, parent int not null references c_jdbc on delete cascade)");
+      ResultSet keys=m.getImportedKeys(null,"public","c_jdbc_child"), index=m.getIndexInfo(null,"public","c_jdbc_child",false,false); keys.next(); index.next();
+      if (!(keys.getString("PKTABLE_NAME")+keys.getString("FKCOLUMN_NAME")+index.getString("COLUMN_NAME")).equals("c_jdbcparentid")) throw new Exception("names");
+    });
+    t("a batch is atomic", ()->{
+      PreparedStatement p=c.prepareStatement("insert into c_jdbc_child values (?, ?)");
+      for (int parent : new int[]{1, -1}) { p.setInt(1,parent); p.setInt(2,parent); p.addBatch(); }
+      try { p.executeBatch(); } catch (BatchUpdateException e) { if (!e.getSQLState().equals("23503")) throw e; }
+      if (n(s.executeQuery("select * from c_jdbc_child")) != 0) throw new Exception("a row stayed");
+    });
+    t("the zone of the JVM", ()->{
+      PreparedStatement p=c.prepareStatement("insert into c_jdbc (v, tz) values ('zone', ?) returning tz, tz::date::text");
+      p.setObject(1,java.time.LocalDateTime.parse("2024-07-01T00:30")); ResultSet r=p.executeQuery(); r.next();
+      if (!(r.getTimestamp(1)+" "+r.getString(2)).equals("2024-07-01 00:30:00.0 2024-07-01")) throw new Exception(r.getTimestamp(1)+" "+r.getString(2));
+    });
     t("getExportedKeys", ()->n(m.getExportedKeys(null,"public","c_jdbc")));
     t("getTypeInfo", ()->atLeast(10,m.getTypeInfo()));
     t("getSchemas", ()->atLeast(2,m.getSchemas()));
@@ -50,7 +66,7 @@ public class Jdbc {
     t("isValid", ()->{ if (!c.isValid(2)) throw new Exception("no"); });
     t("setReadOnly", ()->{ c.setReadOnly(true); c.setAutoCommit(false); atLeast(1,s.executeQuery("select 1")); c.commit(); c.setAutoCommit(true); c.setReadOnly(false); });
     t("error state", ()->{ try { s.execute("select * from nix"); throw new Exception("none"); } catch (SQLException e) { if (!e.getSQLState().equals("42P01")) throw e; } });
-    t("drop", ()->s.execute("drop table c_jdbc"));
+    t("drop", ()->s.execute("drop table c_jdbc_child, c_jdbc"));
     if (failed == 0) System.out.println("pgjdbc: as expected");
     System.exit(failed);
   }

@@ -19,7 +19,7 @@ else
 fi
 jdbc=${JDBC:-/usr/share/java/postgresql.jar}
 if command -v javac >/dev/null && [ -f "$jdbc" ]; then
-    java -cp "$jdbc" Jdbc.java "$host" "$port" || failed="$failed pgjdbc"
+    java -Duser.timezone=Europe/Berlin -cp "$jdbc" Jdbc.java "$host" "$port" || failed="$failed pgjdbc"
 else
     echo "pgjdbc: skipped, there is no javac or no $jdbc"
 fi

@@ -96,8 +96,7 @@ async fn temporary_tables_are_their_sessions() {
     assert_eq!(value(&other, "SELECT sum(a) FROM t").await, "2");
     for (statement, code) in [
         ("CREATE TEMP TABLE public.x (a int)", "42P16"),
-        ("CREATE TEMP VIEW x AS SELECT 1", "0A000"),
-        ("CREATE TEMP TABLE x (a int) ON COMMIT DROP", "0A000"),
+        ("CREATE TEMP TABLE x (a int) ON COMMIT DELETE ROWS", "0A000"),
         ("CREATE MATERIALIZED VIEW x AS SELECT * FROM t", "0A000"),
         ("CREATE TEMP TABLE t (a int)", "42P07"),
     ] {

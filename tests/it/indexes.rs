@@ -59,8 +59,8 @@ async fn indexes_answer_as_their_tables_do() {
     for (statement, code) in [
         ("CREATE INDEX t_a_idx ON t2 (c)", "42P07"),
         ("CREATE INDEX ON t2 (nothing)", "42703"),
-        ("CREATE UNIQUE INDEX u ON t2 (c)", "0A000"),
-        ("CREATE INDEX ON t2 (lower(c))", "0A000"),
+        ("CREATE UNIQUE INDEX u ON t2 (aa)", "23505"),
+        ("CREATE INDEX ON t2 (lower(aa))", "42883"),
         ("SELECT * FROM t_a_idx", "42809"),
         ("DROP INDEX nothing", "42P01"),
         ("DROP TABLE t_a_idx", "42809"),

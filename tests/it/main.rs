@@ -68,6 +68,7 @@ mod sinks;
 mod slt;
 mod tls;
 mod tokens;
+mod transactions;
 mod tutorial;
 mod types;
 mod upgrade;

@@ -5,10 +5,13 @@ use crate::harness::{program, shared};
 use std::path::Path;
 use std::process::Command;
 
-const PACKAGES: [&str; 12] = [
+const PACKAGES: [&str; 16] = [
+    "alembic==1.20.1",
+    "asyncpg==0.32.0",
     "backports.zstd==1.9.0; python_version < '3.14'",
     "confluent-kafka[avro,json,protobuf]==2.16.2",
     "cramjam==2.15.0",
+    "Django==5.2.20",
     "fastavro==1.14.0",
     "grpcio-tools==1.86.0",
     "psycopg[binary]==3.3.10",
@@ -16,6 +19,7 @@ const PACKAGES: [&str; 12] = [
     "PyMySQL[rsa]==1.2.4",
     "pytest==9.2.0",
     "requests==2.34.2",
+    "SQLAlchemy==2.1.10",
     "standardwebhooks==1.4.2",
     "zstandard==0.26.0",
 ];

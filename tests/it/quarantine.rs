@@ -98,7 +98,9 @@ async fn a_failing_backfill_fails_only_its_create() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = Server::start_with(dir.path(), &[], &[FAILURE]);
     let client = server.connect().await;
-    assert!(refused(&client, SCHEMA).await.1.contains("actors_operator"));
+    let (table, views) = SCHEMA.split_once('\n').expect("lines");
+    run(&client, table).await;
+    assert!(refused(&client, views).await.1.contains("actors_operator"));
     run(&client, "INSERT INTO t VALUES (100, 0)").await;
     assert_eq!(rows(&client, "SELECT name, status FROM eddy_catalog.jobs").await, [["t", "running"]]);
     assert!(crate::rest::request(&server, "GET", "/metrics", None).1.contains("\neddyline_domain_rollbacks_total 0"));

@@ -113,6 +113,12 @@ async fn captured_tables_and_their_positions_are_stored() {
 }
 
 #[tokio::test]
+async fn constraints_and_databases_are_stored_and_an_open_transaction_is_not() {
+    let dir = copy_of("constraints/codec-15");
+    check(&Server::start(dir.path()), "constraints", "codec-15").await;
+}
+
+#[tokio::test]
 async fn the_backups_of_every_release_restore() {
     for release in ["b363a0d-backup", "codec-11"] {
         let dir = tempfile::tempdir().expect("a folder");

@@ -110,7 +110,7 @@ pub(super) fn all_jobs(parallelism: u32) -> Vec<Arc<Job>> {
 pub(super) fn insert(rows: &[(i64, i64)]) -> DmlChanges {
     let k = Arc::new(Int64Array::from_iter_values(rows.iter().map(|r| r.0))) as ArrayRef;
     let v = Arc::new(Int64Array::from_iter_values(rows.iter().map(|r| r.1))) as ArrayRef;
-    DmlChanges { inserts: vec![Chunk::append_only(RecordBatch::try_new(kv(), vec![k, v]).unwrap())], changes: vec![] }
+    DmlChanges::new(vec![Chunk::append_only(RecordBatch::try_new(kv(), vec![k, v]).unwrap())], vec![])
 }
 
 #[test]

@@ -7,6 +7,7 @@ use super::types::Type;
 use super::{Overload, Returns};
 use arrow::array::{Array, ArrayRef, AsArray, Int32Array, StringBuilder};
 use arrow::datatypes::DataType;
+use eddyline_types::text_style::TextStyle;
 use eddyline_types::value_text::TextColumn;
 use eddyline_types::{Error, Result, SqlState};
 use std::sync::Arc;
@@ -206,6 +207,11 @@ pub(super) fn all() -> Vec<Overload> {
             texts(call, |t, row| t.get(0, row).map(|template| format(&template, t, row)).transpose())
         }),
         new("eddy_format", &[Type::Text, Type::AnyArray], false, text, format_array),
+        new("eddy_styled", &[Type::Any, Type::Text, Type::Text, Type::Text], false, text, |call| {
+            let style = TextStyle::parse([1, 2, 3].map(|at| call.args[at].as_string::<i32>().value(0)));
+            let column = TextColumn::new(call.args[0].as_ref()).styled(style);
+            texts(call, |_, row| Ok((!call.is_null(0, row)).then(|| column.text(call.at(0, row)))))
+        }),
         new("||", &[Type::Text, Type::AnyNonArray], false, text, join),
         new("||", &[Type::AnyNonArray, Type::Text], false, text, join),
         new("quote_literal", &[Type::AnyElement], false, text, |call| texts(call, |t, row| Ok(t.cast(0, row).map(|v| quote_literal(&v))))),

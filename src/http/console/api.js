@@ -1,6 +1,6 @@
 // Requests to the server. Whole numbers beyond 2^53 stay as they were written: JavaScript would round them.
 
-const LONG = /"(?:[^"\\]|\\.)*"|-?\d{16,}(?![\d.eE])/g;
+const LONG = /"(?:[^"\\]|\\.)*"|(?<![\d.eE+-])-?\d{16,}(?![\d.eE])/g;
 
 export function parse(text) {
   return JSON.parse(text.replace(LONG, part => (part[0] === '"' || Number.isSafeInteger(Number(part)) ? part : `"${part}"`)));

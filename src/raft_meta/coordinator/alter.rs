@@ -171,6 +171,14 @@ impl Coordinator {
         }
     }
 
+    /// Restarts a domain whose epochs are all committed, and answers when a job of it runs again.
+    pub(super) fn restart_for(&mut self, ticket: Ticket, job: JobId, id: DomainId) {
+        let op = self.next_op;
+        self.enter_alter(Some(ticket), job, None);
+        self.set_alter(op, AlterState::Restarting);
+        self.restart_domain(id);
+    }
+
     /// Ends the shards of a domain whose epochs are all committed, to build them anew.
     fn restart_domain(&mut self, id: DomainId) {
         let Some(domain) = self.domains.get_mut(&id) else { return };

@@ -116,7 +116,7 @@ impl Coordinator {
             plan.mutation = Some(if domain.paused { Mutation::Resume } else { Mutation::Pause });
             return Some(plan);
         }
-        if domain.requested && !domain.checkpoint_in_flight() {
+        if domain.requested && !domain.is_gated && !domain.checkpoint_in_flight() {
             return Some(Plan::of(BarrierKind::Checkpoint));
         }
         // The checkpoint on its way would take long: the rows can be seen before they are durable, and locks be given back.
@@ -170,7 +170,7 @@ impl Coordinator {
     fn checkpoint_due_us(&self, id: DomainId) -> Option<u64> {
         let domain = self.domains.get(&id)?;
         // An active domain counts as dirty: what entered since the last barrier is not known yet.
-        let wanted = domain.dirty || domain.active();
+        let wanted = (domain.dirty || domain.active()) && !domain.is_gated;
         (wanted && domain.checkpoints.len() < self.config.max_checkpoints).then_some(self.next_tick(
             id,
             domain.last_checkpoint_us,
@@ -232,7 +232,8 @@ impl Coordinator {
                 tickets: collecting.tickets,
             });
         }
-        for job in collecting.jobs.iter() {
+        let is_shown = !domain.is_gated;
+        for job in collecting.jobs.iter().filter(|_| is_shown) {
             if let Some(state) = self.jobs.get_mut(job).filter(|state| state.quarantined.is_none()) {
                 state.frontier.collected = epoch;
             }
@@ -306,7 +307,7 @@ impl Coordinator {
         if let Some(domain) = self.domain_of(job) {
             domain.idle_rounds = 0;
             domain.requested |= statements;
-            domain.eager |= statements && now_us < domain.contended_until_us;
+            domain.eager |= statements && (now_us < domain.contended_until_us || domain.is_gated);
         }
     }
 

@@ -6,6 +6,7 @@ use crate::command::{Change, EpochCommit, Outcome, RefusalCode};
 use crate::state::MetaState;
 use eddyline_protocol::BarrierKind;
 use eddyline_types::{DomainId, Epoch, Error, JobId, Result};
+use std::collections::BTreeSet;
 
 /// Who asked for a change.
 #[derive(Clone, Debug)]
@@ -34,8 +35,8 @@ pub(super) enum Origin {
     Confirm(Ticket),
     /// More epochs.
     Reserve(Epoch),
-    /// A checkpoint, with the creates that it completes.
-    Commit { domain: DomainId, epoch: Epoch, ready: Vec<OpId> },
+    /// A checkpoint, with the creates that it completes and the gate whose changes it carries.
+    Commit { domain: DomainId, epoch: Epoch, ready: Vec<OpId>, gate: Option<OpId> },
 }
 
 /// The command in flight.
@@ -97,6 +98,8 @@ impl Coordinator {
     }
 
     fn take_checkpoints(&mut self, id: DomainId, changes: &mut Vec<Change>, origins: &mut Vec<Origin>) {
+        let is_uploaded = |d: &super::Domain| d.is_gated && d.is_running() && d.checkpoints.iter().any(|c| c.delta.is_some());
+        let mut gated = if self.domains.get(&id).is_some_and(is_uploaded) { self.take_gated_changes(id) } else { None };
         let Some(domain) = self.domains.get_mut(&id).filter(|d| d.is_running()) else { return };
         for checkpoint in domain.checkpoints.iter_mut().filter(|c| !c.proposed) {
             let Some(mut delta) = checkpoint.delta.take() else { break };
@@ -118,9 +121,17 @@ impl Coordinator {
                     ready_jobs.push(*job);
                 }
             }
-            let commit = EpochCommit { domain: id, epoch: checkpoint.epoch, delta, ready: ready_jobs, generations };
+            let (gate, carried) = gated.take().unzip();
+            let commit = EpochCommit {
+                domain: id,
+                epoch: checkpoint.epoch,
+                delta,
+                ready: ready_jobs,
+                generations,
+                changes: carried.unwrap_or_default(),
+            };
             changes.push(Change::CommitEpoch(Box::new(commit)));
-            origins.push(Origin::Commit { domain: id, epoch: checkpoint.epoch, ready });
+            origins.push(Origin::Commit { domain: id, epoch: checkpoint.epoch, ready, gate });
         }
     }
 
@@ -135,6 +146,10 @@ impl Coordinator {
         if outcomes.iter().any(is_deposed) {
             return self.halt(interrupted(), batch.origins);
         }
+        let mut dropped = BTreeSet::new();
+        if self.catalog.version != state.catalog.version {
+            dropped.extend(self.catalog.jobs.keys().filter(|job| !state.catalog.jobs.contains_key(job)));
+        }
         (self.catalog, self.version) = (state.catalog.clone(), state.version.id);
         self.note_drained(state);
         for (origin, outcome) in batch.origins.into_iter().zip(outcomes) {
@@ -144,7 +159,7 @@ impl Coordinator {
                 Origin::Activate(op) => self.finish_create(op),
                 Origin::Abandon(op) => self.abandoned(op),
                 Origin::Drop(op) => self.dropped(op, outcome),
-                Origin::Catalog(ticket) => self.catalog_changed(ticket, outcome),
+                Origin::Catalog(ticket) => self.catalog_changed(ticket, outcome, &dropped),
                 Origin::Alter(op) => self.altered(op, outcome),
                 Origin::Recover(ticket, jobs) => self.recovered(ticket, &jobs),
                 Origin::Compact(ticket) => self.reply(ticket, Ok(Reply::Compacted(outcome == Outcome::Done))),
@@ -161,9 +176,14 @@ impl Coordinator {
                     self.reserving = false;
                     self.epochs.reserved(upto);
                 }
-                Origin::Commit { domain, epoch, ready } => self.committed(domain, epoch, &ready, outcome),
+                Origin::Commit { domain, epoch, ready, gate } => {
+                    self.committed(domain, epoch, &ready, &outcome, gate.is_some());
+                    gate.into_iter().for_each(|op| self.gate_committed(op, &outcome, &dropped));
+                }
             }
         }
+        dropped.retain(|job| !self.is_being_dropped(*job));
+        self.end_dropped(None, dropped);
         self.settle_all();
     }
 
@@ -176,13 +196,15 @@ impl Coordinator {
         }
     }
 
-    fn catalog_changed(&mut self, ticket: Ticket, outcome: Outcome) {
+    fn catalog_changed(&mut self, ticket: Ticket, outcome: Outcome, dropped: &BTreeSet<JobId>) {
         self.take_jobs_of_catalog();
-        let result = if let Outcome::Refused(refusal) = outcome { Err(refusal.to_error()) } else { Ok(Reply::Done) };
-        self.reply(ticket, result);
+        match outcome {
+            Outcome::Refused(refusal) => self.reply(ticket, Err(refusal.to_error())),
+            Outcome::Done | Outcome::Created(_) | Outcome::Registered(_) => self.end_dropped(Some(ticket), dropped.clone()),
+        }
     }
 
-    fn committed(&mut self, id: DomainId, epoch: Epoch, ready: &[OpId], outcome: Outcome) {
+    fn committed(&mut self, id: DomainId, epoch: Epoch, ready: &[OpId], outcome: &Outcome, is_gated: bool) {
         // The domain is gone when all its jobs were dropped meanwhile.
         let Some(domain) = self.domains.get_mut(&id) else { return };
         let Some(checkpoint) = domain.checkpoints.pop_front_if(|c| c.proposed && c.epoch == epoch) else { return };
@@ -192,7 +214,9 @@ impl Coordinator {
                 self.settle_waiters(*job);
             }
             self.part_done(&checkpoint.tickets, Some(&refusal.to_error()));
-            return self.fail_domain(id, None, refusal.to_error());
+            // A transaction that is refused must not bring the domain nearer to quarantine.
+            let error = if is_gated { Error::unavailable(&refusal.message) } else { refusal.to_error() };
+            return self.fail_domain(id, None, error);
         }
         if domain.is_running() {
             (domain.failures, domain.outages) = (0, 0);
@@ -239,6 +263,7 @@ impl Coordinator {
         tickets.extend(self.drops.values().filter_map(|d| d.ticket));
         tickets.extend(std::mem::take(&mut self.alters).into_values().filter_map(|a| a.ticket()));
         tickets.extend(std::mem::take(&mut self.joins).into_values().map(|j| j.ticket()));
+        tickets.extend(std::mem::take(&mut self.gates).into_values().filter_map(|gate| gate.ticket));
         tickets.extend(self.end_vacating());
         let waiting = std::mem::take(&mut self.pending).into_iter().map(|(_, origin)| origin);
         for origin in origins.into_iter().chain(waiting) {

@@ -262,7 +262,7 @@ impl Coordinator {
     pub(super) fn unlock(&mut self, id: DomainId, op: OpId) {
         if let Some(domain) = self.domains.get_mut(&id).filter(|d| d.locked == Some(op)) {
             domain.locked = None;
-            (domain.hold, domain.last_checkpoint) = (false, false);
+            (domain.hold, domain.last_checkpoint, domain.is_gated) = (false, false, false);
             domain.joining = None;
             self.progress = true;
         }
@@ -333,6 +333,7 @@ impl Coordinator {
         let Some(op) = self.domains.get_mut(&id).and_then(|d| d.locked.take()) else { return };
         self.release_join(op);
         self.release_alter(op);
+        self.release_gate(op);
         if let Some(CreateState::Draining(domains)) = self.creates.get(&op).map(|c| &c.state) {
             for other in domains.clone() {
                 self.unlock(other, op);
@@ -435,6 +436,23 @@ impl Coordinator {
         let jobs = ids.iter().map(|id| JobId::from(*id)).collect();
         self.drops.insert(op, DropOp { ticket, jobs, committed: false });
         self.pending.push((Change::DropRelations { ids }, Origin::Drop(op)));
+    }
+
+    /// Ends the shards of jobs that have left the catalog by another change than DROP, then answers.
+    pub(super) fn end_dropped(&mut self, ticket: Option<Ticket>, mut jobs: BTreeSet<JobId>) {
+        jobs.retain(|job| self.jobs.contains_key(job));
+        if jobs.is_empty() {
+            return ticket.into_iter().for_each(|ticket| self.reply(ticket, Ok(Reply::Done)));
+        }
+        let op = self.next_op;
+        self.next_op += 1;
+        self.drops.insert(op, DropOp { ticket, jobs, committed: false });
+        self.dropped(op, Outcome::Done);
+    }
+
+    /// Whether the end of a job's shards is under way.
+    pub(super) fn is_being_dropped(&self, job: JobId) -> bool {
+        self.drops.values().any(|drop| drop.committed && drop.jobs.contains(&job))
     }
 
     pub(super) fn dropped(&mut self, op: OpId, outcome: Outcome) {

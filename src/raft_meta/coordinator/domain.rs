@@ -84,6 +84,8 @@ pub(super) struct Domain {
     pub hold: bool,
     /// While it is held: one more checkpoint.
     pub last_checkpoint: bool,
+    /// A commit gate holds back its checkpoints and its collected frontier.
+    pub is_gated: bool,
     /// The job that is built but not attached: no barriers go to it.
     pub joining: Option<JobId>,
     /// Dropped from the catalog; shards still run.
@@ -138,6 +140,7 @@ impl Domain {
             locked: None,
             hold: false,
             last_checkpoint: false,
+            is_gated: false,
             joining: None,
             dropping: BTreeSet::new(),
             dropping_since_us: None,

@@ -199,6 +199,26 @@ pub enum Event {
         /// Which.
         job: JobId,
     },
+    /// A transaction with catalog changes is about to write its rows. Answered by [`Reply::Generations`].
+    OpenGate {
+        /// Who waits.
+        ticket: Ticket,
+        /// Names the gate.
+        token: u64,
+        /// Jobs of one domain.
+        jobs: BTreeSet<JobId>,
+        /// The changes give some of them other plans.
+        restarts: bool,
+    },
+    /// It has written them.
+    CloseGate {
+        /// Who waits for the commit.
+        ticket: Ticket,
+        /// Names the gate.
+        token: u64,
+        /// `None`: the rows are to be rolled back.
+        changes: Option<Vec<CatalogChange>>,
+    },
     /// Bring jobs into one domain: a transaction writes the tables of all of them.
     Join {
         /// Who waits.
@@ -312,7 +332,7 @@ pub enum Effect {
 }
 
 /// Answers to statements.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
     /// It is done.
     Done,
@@ -324,6 +344,8 @@ pub enum Reply {
     Registered(NodeId),
     /// The lease to compact; 0: another node has it.
     Lease(u64),
+    /// The generation of each job behind an open gate.
+    Generations(Vec<(JobId, u64)>),
 }
 
 /// Figures.
@@ -347,6 +369,8 @@ impl Event {
             Event::Create { ticket, .. }
             | Event::Drop { ticket, .. }
             | Event::Join { ticket, .. }
+            | Event::OpenGate { ticket, .. }
+            | Event::CloseGate { ticket, .. }
             | Event::Catalog { ticket, .. }
             | Event::Compact { ticket, .. }
             | Event::WaitCommitted { ticket, .. }

@@ -10,7 +10,7 @@
 //! - a statement is answered after its effect is durable, or with an error.
 //!
 //! Reading order: `messages` (events, effects), this file (dispatch), `fleet` (compute nodes), `domain` (state of one domain), `barriers` (inject, collect, upload),
-//! `failure` (reset, rebuild, quarantine), `detach` (quarantine without a rollback), `recovery` (RECOVER), `ddl` (create, drop, merge, split), `alter` (ALTER TABLE), `join` (transactions over several tables), `commit` (the
+//! `failure` (reset, rebuild, quarantine), `detach` (quarantine without a rollback), `recovery` (RECOVER), `ddl` (create, drop, merge, split), `alter` (ALTER TABLE), `join` (transactions over several tables), `gate` (transactions with DDL), `commit` (the
 //! Raft command), `compactor` (who merges files), `waiters`.
 
 mod alter;
@@ -22,6 +22,7 @@ mod detach;
 mod domain;
 mod failure;
 mod fleet;
+mod gate;
 mod join;
 mod messages;
 mod moves;
@@ -43,6 +44,7 @@ use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::{Catalog, Frontiers, Head, JobStatus};
 use eddyline_types::{DomainId, Epoch, Error, ErrorKind, JobId, NodeId, Result, SqlState};
 use fleet::Fleet;
+use gate::GateOp;
 use join::{Bond, JoinOp};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -78,6 +80,7 @@ pub struct Coordinator {
     drops: BTreeMap<OpId, DropOp>,
     joins: BTreeMap<OpId, JoinOp>,
     alters: BTreeMap<OpId, AlterOp>,
+    gates: BTreeMap<OpId, GateOp>,
     /// When to look whether shards had better be elsewhere.
     balance_at_us: Option<u64>,
     vacating: Vec<moves::Vacating>,
@@ -135,6 +138,7 @@ impl Coordinator {
             drops: BTreeMap::new(),
             joins: BTreeMap::new(),
             alters: BTreeMap::new(),
+            gates: BTreeMap::new(),
             balance_at_us: None,
             vacating: Vec::new(),
             bonds: Vec::new(),
@@ -223,6 +227,8 @@ impl Coordinator {
             Event::CancelCreate { token } => self.cancel_create(token),
             Event::Drop { ticket, ids } => self.start_drop(ticket, ids),
             Event::Join { ticket, jobs } => self.start_join(ticket, jobs),
+            Event::OpenGate { ticket, token, jobs, restarts } => self.open_gate(ticket, token, jobs, restarts),
+            Event::CloseGate { ticket, token, changes } => self.close_gate(ticket, token, changes),
             Event::Catalog { ticket, change } => match change.as_ref() {
                 CatalogChange::SetParallelism { relation, .. } => self.start_alter(ticket, (*relation).into(), change),
                 CatalogChange::AlterTable { relation, graph: Some(_), .. } => self.start_alter(ticket, relation.id.into(), change),
@@ -264,6 +270,7 @@ impl Coordinator {
             self.advance_ddl();
             self.advance_joins();
             self.advance_alters();
+            self.advance_gates();
             self.advance_moves();
             let awake = |(id, d): (&DomainId, &Domain)| (!self.is_asleep(*id, d)).then_some(*id);
             let ids: Vec<DomainId> = self.domains.iter().filter_map(awake).collect();
@@ -296,6 +303,7 @@ impl Coordinator {
             .chain(ddl)
             .chain(self.join_deadline_us())
             .chain(self.alter_deadline_us())
+            .chain(self.gate_deadline_us())
             .chain(self.moves_deadline_us())
             .chain(self.linger_until_us)
             .min()

@@ -114,8 +114,7 @@ impl Rig {
 
     fn create(&mut self, ticket: Ticket, name: &str, reads: &[u32]) -> Vec<String> {
         let reads: Vec<ObjectId> = reads.iter().map(|r| ObjectId(*r)).collect();
-        let new =
-            Box::new(NewRelation { relation: relation(name, &reads), graph: Some(graph(&reads)), parallelism: 1, sequences: Vec::new() });
+        let new = Box::new(NewRelation::new(relation(name, &reads), Some(graph(&reads)), 1));
         self.step(Event::Create { ticket, token: ticket, new })
     }
 
@@ -607,7 +606,14 @@ fn the_fence_spares_a_checkpoint_in_flight_and_rejects_one_that_was_rolled_back(
     let object = eddyline_protocol::fence::FileWriter::Checkpoint(epoch).object_name(1);
     let file = eddyline_protocol::SstInfo { object, size_bytes: 1, rows: 1, tombstones: 0, tables: vec![], epochs: (epoch, epoch) };
     let delta = VersionDelta { added: vec![(0, file)], ..VersionDelta::default() };
-    let commit = crate::command::EpochCommit { domain: DomainId(d), epoch, delta: delta.clone(), ready: vec![], generations: vec![] };
+    let commit = crate::command::EpochCommit {
+        domain: DomainId(d),
+        epoch,
+        delta: delta.clone(),
+        ready: vec![],
+        generations: vec![],
+        changes: vec![],
+    };
     let late = Command { term: TERM, changes: vec![Change::CommitEpoch(Box::new(commit)), Change::CommitCompaction { delta }] };
     let accepted = |rig: &mut Rig| {
         rig.step(Event::AdvanceFence { ticket: 1, compactions_below: 0 });

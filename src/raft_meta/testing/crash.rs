@@ -43,10 +43,7 @@ async fn child() {
         let id = meta
             .create(
                 eddyline_env::random::next_u64(),
-                relation(&format!("t{}-{n}", std::process::id()), &[]),
-                Some(graph(&[])),
-                Vec::new(),
-                0,
+                crate::command::NewRelation::new(relation(&format!("t{}-{n}", std::process::id()), &[]), Some(graph(&[])), 0),
             )
             .await
             .unwrap();
@@ -122,7 +119,10 @@ async fn nothing_acknowledged_is_lost_wherever_the_process_dies() {
     }
     // Epochs go on above all that was ever acknowledged.
     let meta = start(dir.path()).await;
-    let id = meta.create(eddyline_env::random::next_u64(), relation("last", &[]), Some(graph(&[])), Vec::new(), 0).await.unwrap();
+    let id = meta
+        .create(eddyline_env::random::next_u64(), crate::command::NewRelation::new(relation("last", &[]), Some(graph(&[])), 0))
+        .await
+        .unwrap();
     assert!(meta.frontiers().jobs[&id.into()].collected > newest && newest > Epoch::ZERO);
     meta.shutdown(WAIT).await.unwrap();
 }

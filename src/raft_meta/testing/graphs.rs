@@ -30,6 +30,7 @@ pub(crate) fn relation(name: &str, reads: &[ObjectId]) -> Relation {
         subscription: None,
         needs_migration: false,
         time: Default::default(),
+        rules: Default::default(),
     }
 }
 

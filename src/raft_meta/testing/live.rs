@@ -21,7 +21,7 @@ async fn start(dir: &Path) -> (Meta, Arc<FakeExecutor>, FakeStore) {
 }
 
 async fn create(meta: &Meta, name: &str, reads: &[ObjectId]) -> Result<ObjectId> {
-    meta.create(eddyline_env::random::next_u64(), relation(name, reads), Some(graph(reads)), Vec::new(), 0).await
+    meta.create(eddyline_env::random::next_u64(), crate::command::NewRelation::new(relation(name, reads), Some(graph(reads)), 0)).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,9 +1,9 @@
 //! `pg_catalog`: what belongs to relations: comments, sequences, rules of views, and what depends on what.
 
-use super::postgres::{oid, shown, type_oid, visible};
+use super::postgres::{OWNER_OID, default_of, default_oid, namespace_oid, namespaces, oid, shown, system_relations, type_oid, visible};
 use super::table::{Rows, flag, int, signed, text};
 use datafusion::scalar::ScalarValue;
-use eddyline_protocol::{Catalog, RelationKind};
+use eddyline_protocol::{Catalog, Relation, RelationKind};
 use eddyline_types::Result;
 
 /// The number of `pg_class`.
@@ -12,6 +12,31 @@ const CLASS: i32 = 1259;
 const REWRITE: i32 = 2618;
 /// Rules of views have their view's number above this.
 const FIRST_RULE_OID: i32 = 1_500_000_000;
+
+/// The numbers of `pg_namespace`, `pg_extension`, `pg_constraint`, `pg_attrdef`, `pg_proc` and `pg_type`.
+const NAMESPACE: i32 = 2615;
+const EXTENSION: i32 = 3079;
+const CONSTRAINT: i32 = 2606;
+const DEFAULT: i32 = 2604;
+const PROCEDURE: i32 = 1255;
+const TYPE: i32 = 1247;
+const OWN_SCHEMA: &str = "eddy_catalog";
+const OWN_EXTENSION: i32 = 14_001;
+
+/// `pg_extension`: our own schema belongs to a built-in extension, so that dumps leave it out.
+pub(super) fn extensions(_: &Catalog, rows: &mut Rows) -> Result<()> {
+    let (name, version) = (("extname", text("eddyline")), ("extversion", text(env!("CARGO_PKG_VERSION"))));
+    rows.push(&[("oid", int(OWN_EXTENSION)), name, ("extowner", int(OWNER_OID)), ("extnamespace", int(11)), version])
+}
+
+/// The table of `pg_catalog` that lists an object.
+fn class_of(relation: &Relation) -> ScalarValue {
+    int(match relation.kind {
+        RelationKind::Function => PROCEDURE,
+        RelationKind::Type => TYPE,
+        _ => CLASS,
+    })
+}
 
 /// `pg_rewrite`: a view is a table with one rule.
 pub(super) fn rules(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
@@ -28,8 +53,40 @@ pub(super) fn rules(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
     Ok(())
 }
 
-/// `pg_depend`: sequences belong to columns, and the rules of views read relations.
+/// `pg_depend`, from which `pg_dump` takes the order of its statements.
 pub(super) fn dependencies(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
+    let schemas = namespaces(catalog);
+    let own = system_relations().filter(|(_, schema, _)| *schema == OWN_SCHEMA).map(|(oid, ..)| (CLASS, oid));
+    for (class, object) in own.chain([(NAMESPACE, namespace_oid(&schemas, OWN_SCHEMA))]) {
+        rows.push(&[
+            ("classid", int(class)),
+            ("objid", int(object)),
+            ("refclassid", int(EXTENSION)),
+            ("refobjid", int(OWN_EXTENSION)),
+            ("deptype", text("e")),
+        ])?;
+    }
+    let mut needs = |class: ScalarValue, object: i32, on: &Relation| {
+        rows.push(&[
+            ("classid", class),
+            ("objid", int(object)),
+            ("refclassid", class_of(on)),
+            ("refobjid", int(oid(on))),
+            ("deptype", text("n")),
+        ])
+    };
+    for relation in catalog.relations.values() {
+        let is_own = matches!(relation.kind, RelationKind::Function | RelationKind::Type);
+        for on in relation.depends_on.iter().filter(|_| is_own).filter_map(|id| catalog.relations.get(id)) {
+            needs(class_of(relation), oid(relation), on)?;
+        }
+        for (number, (_, column)) in shown(relation).enumerate() {
+            let names = default_of(column).into_iter().flat_map(|default| default.split("nextval('").skip(1));
+            for sequence in names.filter_map(|rest| catalog.named(rest.split('\'').next()?, std::slice::from_ref(&relation.schema_name))) {
+                needs(int(DEFAULT), default_oid(relation, number), sequence)?;
+            }
+        }
+    }
     for relation in visible(catalog) {
         if let Some((table, column)) = relation.sequence.as_ref().and_then(|s| s.owner.as_ref())
             && let Some(table) = catalog.relations.get(table)
@@ -47,12 +104,20 @@ pub(super) fn dependencies(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
         if !matches!(relation.kind, RelationKind::View | RelationKind::MaterializedView) {
             continue;
         }
+        // `pg_dump` orders the refreshes of materialized views by a search that starts at these rows.
+        rows.push(&[
+            ("classid", int(CLASS)),
+            ("objid", int(oid(relation))),
+            ("refclassid", int(NAMESPACE)),
+            ("refobjid", int(namespace_oid(&schemas, &relation.schema_name))),
+            ("deptype", text("n")),
+        ])?;
         let read = relation.depends_on.iter().filter_map(|id| catalog.relations.get(id)).map(|r| (r, "n"));
         for (on, kind) in read.chain([(relation, "i")]) {
             rows.push(&[
                 ("classid", int(REWRITE)),
                 ("objid", int(FIRST_RULE_OID + relation.id.0 as i32)),
-                ("refclassid", int(CLASS)),
+                ("refclassid", class_of(on)),
                 ("refobjid", int(oid(on))),
                 ("deptype", text(kind)),
             ])?;
@@ -66,10 +131,20 @@ pub(super) fn descriptions(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
     for ((id, column), comment) in &catalog.comments {
         let Some(relation) = catalog.relations.get(id) else { continue };
         let number = column.as_ref().and_then(|column| shown(relation).position(|(_, c)| c.name == *column));
-        let number = number.map_or(0, |n| n as i32 + 1);
-        rows.push(&[("objoid", int(oid(relation))), ("classoid", int(1259)), ("objsubid", int(number)), ("description", text(comment))])?;
+        let Some(number) = number.map(|n| n as i32 + 1).or(column.is_none().then_some(0)) else { continue };
+        rows.push(&[
+            ("objoid", int(oid(relation))),
+            ("classoid", class_of(relation)),
+            ("objsubid", int(number)),
+            ("description", text(comment)),
+        ])?;
     }
-    Ok(())
+    for shown in super::keys::all_constraints(catalog) {
+        let Some(comment) = shown.comment(catalog) else { continue };
+        rows.push(&[("objoid", int(shown.oid)), ("classoid", int(CONSTRAINT)), ("description", text(comment))])?;
+    }
+    // With any other comment `pg_dump` would set it.
+    rows.push(&[("objoid", int(2200)), ("classoid", int(NAMESPACE)), ("description", text("standard public schema"))])
 }
 
 /// `pg_sequence`.

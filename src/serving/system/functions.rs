@@ -1,6 +1,6 @@
 //! The functions of Postgres that psql, drivers and tools call and that datafusion-pg-catalog lacks, or answers for another server.
 
-use super::{DATABASE, Origin, postgres, rights, routines};
+use super::{Origin, postgres, rights, routines};
 use crate::numbers::SessionNumbers;
 use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::datatypes::{DataType, Int64Type};
@@ -63,7 +63,7 @@ impl ScalarUDFImpl for RowFunction {
             Some(value) => value.cast_to(&self.data_type),
             None => ScalarValue::try_new_null(&self.data_type),
         };
-        if args.args.iter().all(|a| matches!(a, ColumnarValue::Scalar(_))) {
+        if self.signature.volatility != Volatility::Volatile && args.args.iter().all(|a| matches!(a, ColumnarValue::Scalar(_))) {
             let row: Vec<ScalarValue> =
                 args.args.iter().filter_map(|a| if let ColumnarValue::Scalar(s) = a { Some(s.clone()) } else { None }).collect();
             return Ok(ColumnarValue::Scalar(value(&row)?));
@@ -88,11 +88,21 @@ pub(super) fn fallible(
     data_type: DataType,
     row: impl Fn(&[ScalarValue]) -> Result<Option<ScalarValue>> + Send + Sync + 'static,
 ) -> ScalarUDF {
-    let signature = Signature::one_of(
-        vec![datafusion::logical_expr::TypeSignature::VariadicAny, datafusion::logical_expr::TypeSignature::Nullary],
-        Volatility::Stable,
-    );
-    ScalarUDF::new_from_impl(RowFunction { name: name.to_owned(), signature, data_type, row: Arc::new(row) })
+    of_rows(name, data_type, Volatility::Stable, Arc::new(row))
+}
+
+/// A function with an effect: it is called once for each row, and never while a query is planned.
+pub fn volatile(
+    name: &str,
+    data_type: DataType,
+    row: impl Fn(&[ScalarValue]) -> Result<Option<ScalarValue>> + Send + Sync + 'static,
+) -> ScalarUDF {
+    of_rows(name, data_type, Volatility::Volatile, Arc::new(row))
+}
+
+fn of_rows(name: &str, data_type: DataType, volatility: Volatility, row: Row) -> ScalarUDF {
+    let forms = vec![datafusion::logical_expr::TypeSignature::VariadicAny, datafusion::logical_expr::TypeSignature::Nullary];
+    ScalarUDF::new_from_impl(RowFunction { name: name.to_owned(), signature: Signature::one_of(forms, volatility), data_type, row })
 }
 
 fn text(value: impl Into<String>) -> Option<ScalarValue> {
@@ -100,13 +110,14 @@ fn text(value: impl Into<String>) -> Option<ScalarValue> {
 }
 
 /// A number argument, however it is typed.
-pub(super) fn number(value: Option<&ScalarValue>) -> Option<i64> {
+pub fn number(value: Option<&ScalarValue>) -> Option<i64> {
     let array = value?.cast_to(&DataType::Int64).ok()?.to_array().ok()?;
     let array = array.as_primitive_opt::<Int64Type>()?;
     array.is_valid(0).then(|| array.value(0))
 }
 
-pub(super) fn string(value: Option<&ScalarValue>) -> Option<String> {
+/// A text argument, however it is typed.
+pub fn string(value: Option<&ScalarValue>) -> Option<String> {
     match value?.cast_to(&DataType::Utf8).ok()? {
         ScalarValue::Utf8(text) => text,
         _ => None,
@@ -114,10 +125,8 @@ pub(super) fn string(value: Option<&ScalarValue>) -> Option<String> {
 }
 
 /// Registers what does not depend on the session.
-pub(crate) fn register(context: &SessionContext, origin: &Origin) {
-    let mut all = constants();
-    all.extend(about_relations(origin));
-    for function in all {
+pub(crate) fn register(context: &SessionContext) {
+    for function in constants() {
         context.register_udf(function);
     }
 }
@@ -137,7 +146,6 @@ fn constants() -> Vec<ScalarUDF> {
     }
     for name in [
         "pg_relation_is_publishable",
-        "pg_type_is_visible",
         "pg_function_is_visible",
         "pg_collation_is_visible",
         "pg_opclass_is_visible",
@@ -163,14 +171,10 @@ fn constants() -> Vec<ScalarUDF> {
     for name in ["pg_indexes_size", "pg_tablespace_size", "pg_stat_get_numscans"] {
         all.push(function(name, DataType::Int64, |_| Some(ScalarValue::Int64(Some(0)))));
     }
-    let rights = DataType::List(Arc::new(arrow::datatypes::Field::new_list_field(DataType::Utf8, true)));
-    all.push(function("acldefault", rights, |_| None));
     all.push(function("pg_size_pretty", DataType::Utf8, |row| number(row.first()).and_then(|n| text(pretty_size(n)))));
     for name in ["getdatabaseencoding", "pg_encoding_to_char"] {
         all.push(function(name, DataType::Utf8, |_| text("UTF8")));
     }
-    all.push(function("pg_advisory_unlock_all", DataType::Utf8, |_| text("")));
-    all.push(function("pg_get_expr", DataType::Utf8, |row| string(row.first()).and_then(text)));
     all.push(function("quote_literal", DataType::Utf8, |row| text(format!("'{}'", string(row.first())?.replace('\'', "''")))));
     all
 }
@@ -201,16 +205,13 @@ fn stored_bytes(origin: &Origin, relation: Option<i32>) -> Option<i64> {
 }
 
 /// Functions that look an object up in the catalog.
-fn about_relations(origin: &Origin) -> Vec<ScalarUDF> {
+pub(super) fn about_relations(origin: &Origin) -> Vec<ScalarUDF> {
     type Look = fn(&Catalog, i32) -> Option<String>;
-    let looks: [(&str, Look); 7] = [
-        ("pg_get_viewdef", |catalog, oid| Some(format!("{};", postgres::relation_of(catalog, oid)?.query.as_deref()?))),
-        ("pg_get_indexdef", postgres::index_definition),
+    let looks: [(&str, Look); 4] = [
         ("pg_get_functiondef", routines::definition),
         ("pg_get_function_result", routines::result),
         ("pg_get_function_arguments", routines::arguments),
         ("pg_get_function_identity_arguments", routines::identity),
-        ("pg_get_constraintdef", |catalog, oid| Some(postgres::constraint_definition(postgres::indexed_relation(catalog, oid)?))),
     ];
     let mut all: Vec<ScalarUDF> = looks
         .into_iter()
@@ -232,19 +233,11 @@ fn about_relations(origin: &Origin) -> Vec<ScalarUDF> {
         text(known.unwrap_or_else(|| format!("unknown (OID={oid})")))
     }));
     let view = origin.view.clone();
-    let names = DataType::List(Arc::new(arrow::datatypes::Field::new_list_field(DataType::Utf8, true)));
-    all.push(function("eddy_member_of", names, move |row| rights::member_of(&view.catalog(), number(row.first())?)));
+    all.push(function("acldefault", DataType::new_list(DataType::Utf8, true), move |row| {
+        Some(rights::default_acl(&view.catalog(), &string(row.first())?, number(row.get(1))?))
+    }));
     let whole = origin.clone();
     all.push(function("pg_database_size", DataType::Int64, move |_| Some(ScalarValue::Int64(stored_bytes(&whole, None)))));
-    let view = origin.view.clone();
-    all.push(function("eddy_column_default", DataType::Utf8, move |row| {
-        let catalog = view.catalog();
-        let relation = postgres::relation_of(&catalog, number(row.first())? as i32)?;
-        let position = usize::try_from(number(row.get(1))? - 1).ok()?;
-        let column = relation.columns.iter().filter(|c| !c.hidden).nth(position)?;
-        postgres::default_of(column).cloned().and_then(text)
-    }));
-    all.extend(super::types::functions(origin));
     // Functions are known by their names.
     all.push(function("to_regproc", DataType::Utf8, |row| text(string(row.first())?.trim_start_matches("pg_catalog.").to_owned())));
     let view = origin.view.clone();
@@ -259,12 +252,6 @@ fn about_relations(origin: &Origin) -> Vec<ScalarUDF> {
         postgres::namespaces(&view.catalog()).into_iter().find(|(oid, _)| i64::from(*oid) == wanted).and_then(|(_, name)| text(name))
     }));
     let view = origin.view.clone();
-    all.push(function("eddy_regclass", DataType::Utf8, move |row| {
-        let oid = number(row.first())?;
-        let name = postgres::name_of(&view.catalog(), oid as i32);
-        text(name.unwrap_or_else(|| if oid == 0 { "-".into() } else { oid.to_string() }))
-    }));
-    let view = origin.view.clone();
     all.push(fallible("pg_get_serial_sequence", DataType::Utf8, move |row| {
         let (Some(table), Some(column)) = (string(row.first()), string(row.get(1))) else { return Ok(None) };
         let catalog = view.catalog();
@@ -276,29 +263,23 @@ fn about_relations(origin: &Origin) -> Vec<ScalarUDF> {
         }
         let is_its = |(id, name): &(eddyline_types::ObjectId, String)| *id == relation.id && *name == column;
         let sequence = catalog.relations.values().find(|r| r.sequence.as_ref().and_then(|s| s.owner.as_ref()).is_some_and(is_its));
-        Ok(sequence.and_then(|s| text(format!("{}.{}", s.schema_name, s.name))))
+        Ok(sequence.and_then(|s| text(s.qualified_name())))
     }));
-    for (name, of_column) in [("obj_description", false), ("col_description", true)] {
-        let view = origin.view.clone();
-        all.push(function(name, DataType::Utf8, move |row| {
-            let catalog = view.catalog();
-            let relation = postgres::relation_of(&catalog, number(row.first())? as i32)?;
-            let column = if of_column {
-                let position = usize::try_from(number(row.get(1))? - 1).ok()?;
-                Some(relation.columns.iter().filter(|c| !c.hidden).nth(position)?.name.clone())
-            } else {
-                None
-            };
-            catalog.comments.get(&(relation.id, column)).cloned().and_then(text)
-        }));
-    }
     all
 }
 
 /// The object id of a relation by its name, or by its number.
 pub(super) fn class_of(catalog: &Catalog, wanted: &str, search_path: &[String]) -> Option<i32> {
     let of_system = || postgres::system_oid(wanted.rsplit('.').next()?.trim_matches('"'));
-    wanted.parse().ok().or_else(|| catalog.named(wanted, search_path).map(|r| postgres::oid(r))).or_else(of_system)
+    let of_key = || {
+        let (schema, name) = wanted.rsplit_once('.').map_or((None, wanted), |(schema, name)| (Some(schema.trim_matches('"')), name));
+        let tables = catalog
+            .relations
+            .values()
+            .filter(|table| schema.map_or(search_path.contains(&table.schema_name), |own| own == table.schema_name));
+        tables.filter_map(|table| super::keys::primary_key(table)).find(|key| key.name == name.trim_matches('"')).map(|key| key.oid)
+    };
+    wanted.parse().ok().or_else(|| catalog.named(wanted, search_path).map(|r| postgres::oid(r))).or_else(of_system).or_else(of_key)
 }
 
 /// Settings that a query has changed, for its session to take over.
@@ -310,6 +291,8 @@ pub struct SessionFacts<'a> {
     pub user: &'a str,
     /// Who has connected.
     pub login: &'a str,
+    /// Where it is connected.
+    pub database: &'a str,
     /// Number of the session.
     pub session_id: i32,
     /// Schemas that names are looked up in.
@@ -318,6 +301,10 @@ pub struct SessionFacts<'a> {
     pub settings: &'a Arc<BTreeMap<String, String>>,
     /// What `set_config` has asked for: name, value, whether until the end of the transaction.
     pub changes: &'a SettingChanges,
+    /// The canonical form of a setting's value, or why it is refused.
+    pub check_setting: fn(&str, &str) -> Result<String>,
+    /// Rewrites stored SQL for the search path.
+    pub qualify: super::definitions::Qualify,
     /// Where `nextval` and its kin look.
     pub numbers: &'a Arc<SessionNumbers>,
 }
@@ -347,7 +334,8 @@ pub(crate) fn of_session(facts: &SessionFacts<'_>, origin: &Origin) -> Vec<Scala
         all.push(function(name, DataType::Utf8, move |_| text(user.clone())));
     }
     for name in ["current_database", "current_catalog"] {
-        all.push(function(name, DataType::Utf8, |_| text(DATABASE)));
+        let database = facts.database.to_owned();
+        all.push(function(name, DataType::Utf8, move |_| text(database.clone())));
     }
     let is_named = |s: &&String| !s.starts_with(eddyline_protocol::catalog::TEMPORARY);
     let first = facts.search_path.iter().find(is_named).cloned();
@@ -364,12 +352,13 @@ pub(crate) fn of_session(facts: &SessionFacts<'_>, origin: &Origin) -> Vec<Scala
     }));
     let id = facts.session_id;
     all.push(function("pg_backend_pid", DataType::Int32, move |_| Some(ScalarValue::Int32(Some(id)))));
-    let changes = facts.changes.clone();
-    all.push(function("set_config", DataType::Utf8, move |row| {
-        let (name, value) = (string(row.first())?.to_lowercase(), string(row.get(1)));
+    let (changes, check) = (facts.changes.clone(), facts.check_setting);
+    all.push(volatile("set_config", DataType::Utf8, move |row| {
+        let Some(name) = string(row.first()).map(|name| name.to_lowercase()) else { return Ok(None) };
+        let value = string(row.get(1)).map(|value| check(&name, &value)).transpose()?;
         let local = matches!(row.get(2), Some(ScalarValue::Boolean(Some(true))));
         changes.lock().push((name, value.clone(), local));
-        value.and_then(text)
+        Ok(value.and_then(text))
     }));
     let settings = facts.settings.clone();
     all.push(fallible("current_setting", DataType::Utf8, move |row| {
@@ -383,7 +372,8 @@ pub(crate) fn of_session(facts: &SessionFacts<'_>, origin: &Origin) -> Vec<Scala
             found => Ok(found.and_then(text)),
         }
     }));
-    all.push(function("pg_client_encoding", DataType::Utf8, |_| text("UTF8")));
+    let settings = facts.settings.clone();
+    all.push(function("pg_client_encoding", DataType::Utf8, move |_| text(settings.get("client_encoding")?)));
     all
 }
 

@@ -1,6 +1,5 @@
 //! `information_schema`: the SQL standard's description of user relations.
 
-use super::DATABASE;
 use super::Origin;
 use super::shapes;
 use super::table::{LazyTable, Rows, int, maybe_text, text};
@@ -26,13 +25,18 @@ pub(crate) fn table(origin: &Origin, name: &str) -> Option<Arc<dyn TableProvider
         "sequences" => sequences,
         "views" => views,
         "table_privileges" | "role_table_grants" => super::rights::table_grants,
-        "table_constraints" => constraints,
-        "key_column_usage" | "constraint_column_usage" => key_columns,
-        "information_schema_catalog_name" => |_, rows| rows.push(&[("catalog_name", text(DATABASE))]),
+        "information_schema_catalog_name" => |_, rows| rows.push(&[]),
         _ => |_, _| Ok(()),
     };
-    let view = origin.view.clone();
-    Some(LazyTable::provider(shapes::of_information(name)?, move |rows| make(&view.catalog(), rows)))
+    let (origin, schema, name) = (origin.clone(), shapes::of_information(name)?, name.to_owned());
+    Some(LazyTable::provider(schema, move |rows| {
+        let catalog = origin.view.catalog();
+        make(&catalog, rows)?;
+        super::keys::information(&name, &catalog, rows)?;
+        let databases =
+            ["catalog_name", "table_catalog", "sequence_catalog", "udt_catalog", "constraint_catalog", "unique_constraint_catalog"];
+        databases.into_iter().try_for_each(|column| rows.fill(column, &text(&*origin.database)))
+    }))
 }
 
 fn visible(catalog: &Catalog) -> impl Iterator<Item = &Arc<Relation>> {
@@ -50,11 +54,11 @@ fn visible(catalog: &Catalog) -> impl Iterator<Item = &Arc<Relation>> {
     })
 }
 
-fn place(relation: &Relation) -> [(&'static str, ScalarValue); 3] {
-    [("table_catalog", text(DATABASE)), ("table_schema", text(&relation.schema_name)), ("table_name", text(&relation.name))]
+fn place(relation: &Relation) -> [(&'static str, ScalarValue); 2] {
+    [("table_schema", text(&relation.schema_name)), ("table_name", text(&relation.name))]
 }
 
-fn yes_no(value: bool) -> ScalarValue {
+pub(super) fn yes_no(value: bool) -> ScalarValue {
     text(if value { "YES" } else { "NO" })
 }
 
@@ -86,12 +90,7 @@ fn tables(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
     for schema in ["information_schema", "eddy_catalog"] {
         let names: Vec<&str> = if schema == "information_schema" { names().collect() } else { super::eddy::NAMES.to_vec() };
         for name in names {
-            rows.push(&[
-                ("table_catalog", text(DATABASE)),
-                ("table_schema", text(schema)),
-                ("table_name", text(name)),
-                ("table_type", text("VIEW")),
-            ])?;
+            rows.push(&[("table_schema", text(schema)), ("table_name", text(name)), ("table_type", text("VIEW"))])?;
         }
     }
     Ok(())
@@ -107,7 +106,6 @@ fn sequences(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
         }
         let number = |n: i64| text(n.to_string());
         rows.push(&[
-            ("sequence_catalog", text(DATABASE)),
             ("sequence_schema", text(&relation.schema_name)),
             ("sequence_name", text(&relation.name)),
             ("data_type", text(eddyline_expr::pg_types::name(&s.data_type))),
@@ -158,7 +156,6 @@ fn column_rows(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
                 ("numeric_precision", ScalarValue::Int32(precision)),
                 ("numeric_scale", ScalarValue::Int32(scale)),
                 ("datetime_precision", ScalarValue::Int32(column.data_type.is_temporal().then_some(digits))),
-                ("udt_catalog", text(DATABASE)),
                 ("udt_schema", text(user_type.map_or("pg_catalog", |of| &of.schema_name))),
                 (
                     "udt_name",
@@ -197,7 +194,7 @@ fn short_name(name: &str) -> String {
 
 fn schemata(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
     for (_, name) in super::postgres::namespaces(catalog) {
-        rows.push(&[("catalog_name", text(DATABASE)), ("schema_name", text(name)), ("schema_owner", text("root"))])?;
+        rows.push(&[("schema_name", text(name)), ("schema_owner", text("root"))])?;
     }
     Ok(())
 }
@@ -207,41 +204,6 @@ fn views(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
         let mut row = place(relation).to_vec();
         row.push(("view_definition", maybe_text(relation.query.clone())));
         rows.push(&row)?;
-    }
-    Ok(())
-}
-
-fn constraint(relation: &Relation) -> Vec<(&'static str, ScalarValue)> {
-    let mut row = place(relation).to_vec();
-    row.extend([
-        ("constraint_catalog", text(DATABASE)),
-        ("constraint_schema", text(&relation.schema_name)),
-        ("constraint_name", text(format!("{}_pkey", relation.name))),
-    ]);
-    row
-}
-
-fn keyed(catalog: &Catalog) -> impl Iterator<Item = &Arc<Relation>> {
-    visible(catalog).filter(|r| r.kind == RelationKind::Table && !r.key.is_empty() && r.key.iter().all(|c| !r.columns[*c].hidden))
-}
-
-fn constraints(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
-    for relation in keyed(catalog) {
-        let mut row = constraint(relation);
-        row.extend([("constraint_type", text("PRIMARY KEY")), ("is_deferrable", text("NO")), ("initially_deferred", text("NO"))]);
-        row.push(("enforced", text("YES")));
-        rows.push(&row)?;
-    }
-    Ok(())
-}
-
-fn key_columns(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
-    for relation in keyed(catalog) {
-        for (number, position) in relation.key.iter().enumerate() {
-            let mut row = constraint(relation);
-            row.extend([("column_name", text(&relation.columns[*position].name)), ("ordinal_position", int(number as i32 + 1))]);
-            rows.push(&row)?;
-        }
     }
     Ok(())
 }

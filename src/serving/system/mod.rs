@@ -6,11 +6,14 @@
 mod audit;
 mod belongings;
 pub mod capture;
+mod definitions;
 pub mod eddy;
 pub mod functions;
 pub mod information;
+mod keys;
 pub mod postgres;
 mod rights;
+mod risingwave;
 mod routines;
 mod sequences;
 mod shapes;
@@ -21,6 +24,7 @@ pub mod watermarks;
 
 pub use datafusion::catalog::TableFunction;
 pub use datafusion::logical_expr::{ScalarUDF, TableSource};
+pub use datafusion::scalar::ScalarValue;
 pub use functions::{SessionFacts, SettingChanges};
 pub use state::{AuditRow, BarrierRow, DomainRow, NodeRow, OperatorRow, SessionRow, SettingRow, ShardRow, SinkRow, SourceRow, SystemState};
 
@@ -42,6 +46,8 @@ use std::sync::Arc;
 #[derive(Clone)]
 pub(crate) struct Origin {
     pub store: Store,
+    /// The session's.
+    pub database: Arc<str>,
     pub view: Arc<dyn ClusterView>,
     pub system: Arc<dyn SystemState>,
 }
@@ -57,19 +63,18 @@ type Stock = PgCatalogSchemaProvider<Arc<dyn datafusion::catalog::CatalogProvide
 /// See the module's documentation. Cheap to clone.
 #[derive(Clone)]
 pub struct SystemSchemas {
+    origin: Origin,
     inner: Arc<Inner>,
 }
 
 struct Inner {
-    origin: Origin,
     /// Postgres' own tables as datafusion-pg-catalog brings them; ours come first.
     stock: Arc<Stock>,
     /// A state with Postgres' functions.
     state: SessionState,
 }
 
-/// The only database.
-const DATABASE: &str = "dev";
+const DATABASE: &str = eddyline_protocol::database::DEFAULT_DATABASE;
 
 /// The query engine's state with our database as the default one.
 fn base_state(state: &SessionState) -> SessionState {
@@ -85,15 +90,23 @@ impl SystemSchemas {
 
     /// Sets the schemas up over a query engine's state.
     pub fn new(state: &SessionState, store: Store, view: Arc<dyn ClusterView>, system: Arc<dyn SystemState>) -> Result<Self> {
-        let origin = Origin { store, view, system };
+        let origin = Origin { store, view, system, database: DATABASE.into() };
         let context = SessionContext::new_with_state(base_state(state));
         datafusion_pg_catalog::setup_pg_catalog(&context, DATABASE, EmptyContextProvider).map_err(|e| from_datafusion(*e))?;
-        functions::register(&context, &origin);
+        functions::register(&context);
         // The provider that was just registered: a second one would decode all static tables again.
         let registered = context.catalog(DATABASE).and_then(|catalog| catalog.schema("pg_catalog"));
         let stock = registered.and_then(|schema| (schema as Arc<dyn std::any::Any + Send + Sync>).downcast::<Stock>().ok());
         let stock = stock.ok_or_else(|| eddyline_types::Error::internal("pg_catalog was not registered"))?;
-        Ok(SystemSchemas { inner: Arc::new(Inner { origin, stock, state: context.state() }) })
+        Ok(SystemSchemas { origin, inner: Arc::new(Inner { stock, state: context.state() }) })
+    }
+
+    /// The same schemas over a session's catalog.
+    pub fn seen_through(&self, view: Arc<dyn ClusterView>, database: &str) -> Self {
+        SystemSchemas {
+            origin: Origin { view, database: database.into(), store: self.origin.store.clone(), system: self.origin.system.clone() },
+            inner: self.inner.clone(),
+        }
     }
 
     /// A table, for a planner.
@@ -106,12 +119,23 @@ impl SystemSchemas {
         postgres::settings(all).map(provider_as_source)
     }
 
+    /// The row of a sequence, from its last value and whether that was given out.
+    pub fn sequence(position: impl Fn() -> Result<(i64, bool)> + Send + Sync + 'static) -> Arc<dyn TableSource> {
+        use arrow::datatypes::DataType::{Boolean, Int64};
+        let columns = table::schema(&[("last_value", Int64), ("log_cnt", Int64), ("is_called", Boolean)]);
+        provider_as_source(table::LazyTable::provider(columns, move |rows| {
+            let (last, is_called) = position()?;
+            rows.push(&[("last_value", last.into()), ("log_cnt", 0i64.into()), ("is_called", is_called.into())])
+        }))
+    }
+
     /// A table, for execution.
     pub(crate) fn provider(&self, schema: &str, name: &str) -> Option<Arc<dyn TableProvider>> {
-        let origin = &self.inner.origin;
+        let origin = &self.origin;
         match schema {
             "eddy_catalog" => eddy::table(origin, name),
             "information_schema" => information::table(origin, name),
+            "rw_catalog" => risingwave::table(origin, name),
             "pg_catalog" => {
                 let stock = self.inner.stock.build_table_by_name(name).ok().flatten();
                 postgres::table(origin, name).or_else(|| match stock {
@@ -154,9 +178,11 @@ impl SystemSchemas {
 
     /// Functions whose answer depends on the session, such as `current_schema`.
     pub fn session_functions(&self, facts: &SessionFacts<'_>) -> Vec<ScalarUDF> {
-        let mut all = functions::of_session(facts, &self.inner.origin);
-        all.extend(sequences::functions(facts, &self.inner.origin));
-        all.extend(rights::functions(facts, &self.inner.origin));
+        let mut all = functions::of_session(facts, &self.origin);
+        all.extend(functions::about_relations(&self.origin));
+        all.extend(definitions::functions(facts, &self.origin));
+        all.extend(sequences::functions(facts, &self.origin));
+        all.extend(rights::functions(facts, &self.origin));
         all
     }
 }

@@ -2,8 +2,8 @@
 //! datafusion-pg-catalog. Object ids are stable: they are made from the numbers of the catalog.
 
 use super::rights::{acl, later, members, role_oid, roles};
-use super::table::{LazyTable, Rows, flag, int, maybe_text, schema, text, time, timestamptz};
-use super::{Origin, belongings, shapes};
+use super::table::{LazyTable, Rows, flag, int, maybe_text, text, time};
+use super::{Origin, belongings, keys, shapes};
 use arrow::datatypes::{DataType, SchemaRef};
 use datafusion::catalog::TableProvider;
 use datafusion::scalar::ScalarValue;
@@ -11,6 +11,7 @@ use eddyline_protocol::catalog::{DEFAULT_SCHEMA, Identity, TEMPORARY};
 use eddyline_protocol::rights::Object;
 use eddyline_protocol::role::{ROOT, ROOT_OID};
 use eddyline_protocol::{Catalog, ColumnDef, Relation, RelationKind};
+use eddyline_types::identifier::quote_ident;
 use eddyline_types::{Result, sql_types};
 use std::sync::{Arc, LazyLock};
 
@@ -64,10 +65,8 @@ pub const STOCK_NAMES: &[&str] = &[
 ];
 
 const FIRST_OID: i32 = eddyline_protocol::catalog::FIRST_OID as i32;
-/// Primary key indexes have their table's number above this.
-const FIRST_INDEX_OID: i32 = 1_000_000_000;
 const FIRST_TEMPORARY_OID: i32 = 2_000_000_000;
-/// The only database.
+/// The default database.
 const DATABASE_OID: i32 = 5;
 /// Who owns what belongs to the system.
 pub const OWNER_OID: i32 = ROOT_OID as i32;
@@ -83,15 +82,10 @@ pub fn relation_of(catalog: &Catalog, oid: i32) -> Option<&Arc<Relation>> {
     catalog.relations.get(&eddyline_types::ObjectId(id))
 }
 
-/// The table of the primary key index with an object id.
-pub fn indexed_relation(catalog: &Catalog, oid: i32) -> Option<&Arc<Relation>> {
-    let id = u32::try_from(oid.checked_sub(FIRST_INDEX_OID)?).ok()?;
-    catalog.relations.get(&eddyline_types::ObjectId(id)).filter(|r| has_index(r))
-}
-
 /// The schema of whatever has an object id in `pg_class`.
 pub fn schema_of(catalog: &Catalog, oid: i32) -> Option<String> {
-    let of_user = relation_of(catalog, oid).or_else(|| indexed_relation(catalog, oid)).map(|r| r.schema_name.clone());
+    let of_user =
+        relation_of(catalog, oid).map(AsRef::as_ref).or_else(|| Some(keys::index_of(catalog, oid)?.table)).map(|r| r.schema_name.clone());
     of_user.or_else(|| system_relations().find(|(o, ..)| *o == oid).map(|(_, schema, _)| schema.to_owned()))
 }
 
@@ -100,54 +94,12 @@ pub fn system_oid(name: &str) -> Option<i32> {
     system_relations().find(|(_, _, n)| *n == name).map(|(oid, ..)| oid)
 }
 
-/// The name of whatever has an object id in `pg_class`, with its schema if that is not searched by itself.
-pub fn name_of(catalog: &Catalog, oid: i32) -> Option<String> {
-    let full = |schema: &str, name: &str| {
-        if matches!(schema, DEFAULT_SCHEMA | "pg_catalog") { name.to_owned() } else { format!("{schema}.{name}") }
-    };
-    if let Some(relation) = relation_of(catalog, oid) {
-        return Some(full(&relation.schema_name, &relation.name));
-    }
-    if let Some(relation) = indexed_relation(catalog, oid) {
-        return Some(full(&relation.schema_name, &format!("{}_pkey", relation.name)));
-    }
-    system_relations().find(|(o, ..)| *o == oid).map(|(_, schema, name)| full(schema, name))
-}
-
-fn index_oid(relation: &Relation) -> i32 {
-    FIRST_INDEX_OID + relation.id.0 as i32
-}
-
-/// Whether a relation has a primary key that the user gave it.
-fn has_index(relation: &Relation) -> bool {
-    relation.kind == RelationKind::Table && !relation.key.is_empty() && relation.key.iter().all(|c| !relation.columns[*c].hidden)
-}
-
-fn key_names(relation: &Relation) -> String {
-    relation.key.iter().map(|c| relation.columns[*c].name.as_str()).collect::<Vec<_>>().join(", ")
-}
-
-/// `CREATE INDEX ...` of what has an object id.
-pub fn index_definition(catalog: &Catalog, oid: i32) -> Option<String> {
-    let secondary = relation_of(catalog, oid).and_then(|index| secondary_index(catalog, index));
-    secondary.or_else(|| indexed_relation(catalog, oid).map(|r| key_definition(r)))
-}
-
-fn secondary_index(catalog: &Catalog, index: &Relation) -> Option<String> {
-    let of = index.index.as_ref()?;
-    let table = catalog.relations.get(&of.table)?;
-    let columns: Vec<&str> = of.columns.iter().map(|c| table.columns[*c].name.as_str()).collect();
-    Some(format!("CREATE INDEX {} ON {}.{} USING btree ({})", index.name, table.schema_name, table.name, columns.join(", ")))
-}
-
-/// `CREATE UNIQUE INDEX ...` of a primary key.
-fn key_definition(relation: &Relation) -> String {
-    format!("CREATE UNIQUE INDEX {0}_pkey ON {1}.{0} USING btree ({2})", relation.name, relation.schema_name, key_names(relation))
-}
-
-/// `PRIMARY KEY (...)`.
-pub fn constraint_definition(relation: &Relation) -> String {
-    format!("PRIMARY KEY ({})", key_names(relation))
+/// The name of whatever has an object id in `pg_class`, with its schema unless that is searched.
+pub fn name_of(catalog: &Catalog, oid: i32, search_path: &[String]) -> Option<String> {
+    let name = relation_of(catalog, oid).map(|r| r.name.clone()).or_else(|| Some(keys::index_of(catalog, oid)?.name));
+    let name = name.or_else(|| system_relations().find(|(o, ..)| *o == oid).map(|(.., name)| name.to_owned()))?;
+    let schema = schema_of(catalog, oid).filter(|schema| schema != "pg_catalog" && !search_path.contains(schema));
+    Some(schema.iter().chain([&name]).map(|part| quote_ident(part)).collect::<Vec<_>>().join("."))
 }
 
 /// Namespaces with their object ids.
@@ -212,8 +164,8 @@ pub(crate) fn table(origin: &Origin, name: &str) -> Option<Arc<dyn TableProvider
         "pg_class" => from_catalog(stock?, classes),
         "pg_attribute" => from_catalog(stock?, attributes),
         "pg_namespace" => from_catalog(stock?, namespace_rows),
-        "pg_index" => from_catalog(stock?, indexes),
-        "pg_constraint" => from_catalog(stock?, constraints),
+        "pg_index" => from_catalog(stock?, keys::indexes),
+        "pg_constraint" => from_catalog(stock?, keys::constraints),
         "pg_attrdef" => from_catalog(stock?, defaults),
         "pg_database" => from_catalog(stock?, databases),
         "pg_tables" => from_catalog(stock?, tables),
@@ -222,7 +174,7 @@ pub(crate) fn table(origin: &Origin, name: &str) -> Option<Arc<dyn TableProvider
         "pg_roles" => from_catalog(stock?, role_rows),
         "pg_foreign_table" => from_catalog(stock?, foreign_tables),
         "pg_foreign_server" => from_catalog(stock?, foreign_servers),
-        "pg_indexes" => from_catalog(stock?, index_rows),
+        "pg_indexes" => from_catalog(stock?, keys::definitions),
         "pg_user" => from_catalog(stock?, users),
         "pg_auth_members" => from_catalog(stock?, members),
         "pg_default_acl" => from_catalog(stock?, later),
@@ -234,7 +186,9 @@ pub(crate) fn table(origin: &Origin, name: &str) -> Option<Arc<dyn TableProvider
         "pg_description" => from_catalog(stock?, belongings::descriptions),
         "pg_sequence" => from_catalog(stock?, belongings::sequences),
         "pg_sequences" => from_catalog(stock?, belongings::sequence_rows),
-        "pg_stat_activity" => activity(origin),
+        "pg_stat_activity" => activity(origin, shapes::nullable(&*stock?)),
+        "pg_stat_user_tables" => from_catalog(stock?, table_statistics),
+        "pg_extension" => from_catalog(stock?, belongings::extensions),
         _ => return None,
     })
 }
@@ -249,6 +203,7 @@ fn access_method(relation: &Relation) -> i32 {
 }
 
 fn classes(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
+    let referenced: std::collections::BTreeSet<_> = visible(catalog).flat_map(|r| &r.rules.foreign_keys).map(|key| key.parent).collect();
     let namespaces = namespaces(catalog);
     for relation in visible(catalog) {
         let namespace = int(namespace_oid(&namespaces, &relation.schema_name));
@@ -261,17 +216,20 @@ fn classes(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
             ("relam", int(access_method(relation))),
             ("reloftype", int(0)),
             ("reltuples", ScalarValue::Float64(Some(-1.0))),
-            ("relhasindex", flag(has_index(relation) || catalog.indexes(relation.id).next().is_some())),
+            ("relhasindex", has_indexes(catalog, relation)),
+            ("relchecks", int(relation.rules.checks.len() as i32)),
+            // PostgreSQL checks foreign keys with triggers: its tools look for them only then.
+            ("relhastriggers", flag(!relation.rules.foreign_keys.is_empty() || referenced.contains(&relation.id))),
             ("relpersistence", text(if relation.is_temporary() { "t" } else { "p" })),
             ("relkind", text(relkind(relation.kind))),
-            ("relnatts", int(shown(relation).count() as i32)),
+            ("relnatts", int(keys::index_of(catalog, oid(relation)).map_or(shown(relation).count(), |index| index.parts().len()) as i32)),
             ("relispopulated", flag(true)),
             ("relreplident", text("d")),
         ])?;
-        if has_index(relation) {
+        if let Some(key) = keys::primary_key(relation) {
             rows.push(&[
-                ("oid", int(index_oid(relation))),
-                ("relname", text(format!("{}_pkey", relation.name))),
+                ("oid", int(key.oid)),
+                ("relname", text(key.name)),
                 ("relnamespace", namespace),
                 ("relowner", int(role_oid(catalog, &relation.owner))),
                 ("relam", int(403)),
@@ -334,43 +292,58 @@ static SYSTEM_RELATIONS: LazyLock<Vec<(i32, &'static str, &'static str)>> = Lazy
     postgres.chain(information).chain(eddy).collect()
 });
 
-fn system_relations() -> impl Iterator<Item = (i32, &'static str, &'static str)> {
+pub(super) fn system_relations() -> impl Iterator<Item = (i32, &'static str, &'static str)> {
     SYSTEM_RELATIONS.iter().copied()
 }
 
 fn attributes(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
     for relation in visible(catalog).filter(|r| r.index.is_none()) {
         for (number, (position, column)) in shown(relation).enumerate() {
-            let (type_oid, length) = match column.text_length() {
-                Some(limited) => (if limited.blanks_ignored { 1042 } else { 1043 }, -1),
-                None => super::types::oid_of_column(catalog, column).map_or_else(|| type_oid(&column.data_type), |oid| (oid, -1)),
-            };
-            let modifier = column.text_length().map_or_else(|| sql_types::type_modifier(&column.data_type), |l| l.chars as i32 + 4);
-            let is_text = matches!(type_oid, 25 | 1042 | 1043);
-            rows.push(&[
-                ("attrelid", int(oid(relation))),
-                ("attname", text(&column.name)),
-                ("atttypid", int(type_oid)),
-                ("attstattarget", int(-1)),
-                ("attlen", int(length)),
-                ("attnum", int(number as i32 + 1)),
-                ("attcacheoff", int(-1)),
-                ("atttypmod", int(column.declared.as_ref().and_then(|of| of.precision).map_or(modifier, i32::from))),
-                ("attndims", int(i32::from(matches!(column.data_type, DataType::List(_))))),
-                ("attbyval", flag(length > 0)),
-                ("attalign", text("i")),
-                ("attstorage", text(if length > 0 { "p" } else { "x" })),
-                ("attcompression", text("")),
-                ("attnotnull", flag(column.is_required() || (has_index(relation) && relation.key.contains(&position)))),
-                ("atthasdef", flag(default_of(column).is_some())),
-                ("attidentity", text(identity_letter(column))),
-                ("attgenerated", text(if column.generated.is_some() { "s" } else { "" })),
-                ("attislocal", flag(true)),
-                ("attcollation", int(if is_text { 100 } else { 0 })),
-            ])?;
+            let is_required = column.is_required() || relation.has_primary_key() && relation.key.contains(&position);
+            attribute(catalog, oid(relation), number, column, is_required && relation.query.is_none(), rows)?;
         }
     }
-    Ok(())
+    keys::attributes(catalog, rows)
+}
+
+/// A row of `pg_attribute`; `number` counts from 0.
+pub(super) fn attribute(catalog: &Catalog, of: i32, number: usize, column: &ColumnDef, is_required: bool, rows: &mut Rows) -> Result<()> {
+    let (type_oid, length) = match column.text_length() {
+        Some(limited) => (if limited.blanks_ignored { 1042 } else { 1043 }, -1),
+        None => super::types::oid_of_column(catalog, column).map_or_else(|| type_oid(&column.data_type), |oid| (oid, -1)),
+    };
+    let modifier = column.text_length().map_or_else(|| sql_types::type_modifier(&column.data_type), |l| l.chars as i32 + 4);
+    let is_text = matches!(type_oid, 25 | 1009 | 1042 | 1043);
+    rows.push(&[
+        ("attrelid", int(of)),
+        ("attname", text(&column.name)),
+        ("atttypid", int(type_oid)),
+        ("attstattarget", int(-1)),
+        ("attlen", int(length)),
+        ("attnum", int(number as i32 + 1)),
+        ("attcacheoff", int(-1)),
+        ("atttypmod", int(column.declared.as_ref().and_then(|of| of.precision).map_or(modifier, i32::from))),
+        ("attndims", int(i32::from(matches!(column.data_type, DataType::List(_))))),
+        ("attbyval", flag(length > 0)),
+        ("attalign", text("i")),
+        ("attstorage", text(storage(type_oid, length))),
+        ("attcompression", text("")),
+        ("attnotnull", flag(is_required)),
+        ("atthasdef", flag(default_of(column).is_some())),
+        ("attidentity", text(identity_letter(column))),
+        ("attgenerated", text(if column.generated.is_some() { "s" } else { "" })),
+        ("attislocal", flag(true)),
+        ("attcollation", int(if is_text { 100 } else { 0 })),
+    ])
+}
+
+/// What `pg_type` says of a type's storage: `pg_dump` sets that of a column that differs.
+fn storage(type_oid: i32, length: i32) -> &'static str {
+    match type_oid {
+        1700 | 869 | 650 => "m",
+        _ if length > 0 => "p",
+        _ => "x",
+    }
 }
 
 /// Postgres' number and length of a type.
@@ -386,64 +359,6 @@ fn namespace_rows(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
     })
 }
 
-/// Positions of key columns among the shown ones, from 1: as a list, or as the text of an `int2vector`.
-fn key_numbers(relation: &Relation, columns: &[usize]) -> ScalarValue {
-    let numbers = columns.iter().filter_map(|k| shown(relation).position(|(i, _)| i == *k)).map(|n| n as i16 + 1);
-    ScalarValue::List(ScalarValue::new_list_nullable(&numbers.map(|n| ScalarValue::Int16(Some(n))).collect::<Vec<_>>(), &DataType::Int16))
-}
-
-fn indexes(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
-    for relation in visible(catalog).filter(|r| has_index(r)) {
-        rows.push(&[
-            ("indexrelid", int(index_oid(relation))),
-            ("indrelid", int(oid(relation))),
-            ("indnatts", int(relation.key.len() as i32)),
-            ("indnkeyatts", int(relation.key.len() as i32)),
-            ("indisunique", flag(true)),
-            ("indisprimary", flag(true)),
-            ("indimmediate", flag(true)),
-            ("indisvalid", flag(true)),
-            ("indisready", flag(true)),
-            ("indislive", flag(true)),
-            ("indkey", key_numbers(relation, &relation.key)),
-        ])?;
-    }
-    for index in visible(catalog) {
-        let Some(of) = &index.index else { continue };
-        let Some(table) = catalog.relations.get(&of.table) else { continue };
-        rows.push(&[
-            ("indexrelid", int(oid(index))),
-            ("indrelid", int(oid(table))),
-            ("indnatts", int(of.columns.len() as i32)),
-            ("indnkeyatts", int(of.columns.len() as i32)),
-            ("indimmediate", flag(true)),
-            ("indisvalid", flag(true)),
-            ("indisready", flag(true)),
-            ("indislive", flag(true)),
-            ("indkey", key_numbers(table, &of.columns)),
-        ])?;
-    }
-    Ok(())
-}
-
-fn constraints(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
-    let namespaces = namespaces(catalog);
-    for relation in visible(catalog).filter(|r| has_index(r)) {
-        rows.push(&[
-            ("oid", int(index_oid(relation))),
-            ("conname", text(format!("{}_pkey", relation.name))),
-            ("connamespace", int(namespace_oid(&namespaces, &relation.schema_name))),
-            ("contype", text("p")),
-            ("convalidated", flag(true)),
-            ("conrelid", int(oid(relation))),
-            ("conindid", int(index_oid(relation))),
-            ("conislocal", flag(true)),
-            ("conkey", key_numbers(relation, &relation.key)),
-        ])?;
-    }
-    Ok(())
-}
-
 /// What is shown as a column's default: that of an identity column is said otherwise.
 pub fn default_of(column: &ColumnDef) -> Option<&String> {
     column.default.as_ref().filter(|_| column.identity.is_none()).or(column.generated.as_ref())
@@ -457,15 +372,19 @@ fn identity_letter(column: &ColumnDef) -> &'static str {
     }
 }
 
+/// Of a row of `pg_attrdef`; `number` counts from 0.
+pub(super) fn default_oid(table: &Relation, number: usize) -> i32 {
+    (oid(table) % 1_000_000) * 2000 + number as i32 + 1
+}
+
 fn defaults(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
     for relation in visible(catalog) {
         for (number, (_, column)) in shown(relation).enumerate() {
             if let Some(expr) = default_of(column) {
-                let number = number as i32 + 1;
                 rows.push(&[
-                    ("oid", int(oid(relation) * 1000 + number)),
+                    ("oid", int(default_oid(relation, number))),
                     ("adrelid", int(oid(relation))),
-                    ("adnum", int(number)),
+                    ("adnum", int(number as i32 + 1)),
                     ("adbin", text(expr)),
                 ])?;
             }
@@ -474,20 +393,37 @@ fn defaults(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
     Ok(())
 }
 
+fn database_oid(catalog: &Catalog, name: &str) -> i32 {
+    catalog.databases.get(name).map_or(DATABASE_OID, |database| database.oid as i32)
+}
+
 fn databases(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
-    rows.push(&[
-        ("oid", int(DATABASE_OID)),
-        ("datname", text(super::DATABASE)),
-        ("datdba", int(OWNER_OID)),
-        ("datacl", acl(catalog, &Object::Database)),
-        ("encoding", int(6)),
-        ("datlocprovider", text("c")),
-        ("datcollate", text("C")),
-        ("datctype", text("C.UTF-8")),
-        ("datallowconn", flag(true)),
-        ("datconnlimit", int(-1)),
-        ("dattablespace", int(1663)),
-    ])
+    let created = catalog.databases.iter().map(|(name, database)| (name.as_str(), database.owner.as_str()));
+    [(super::DATABASE, ROOT)].into_iter().chain(created).try_for_each(|(name, owner)| {
+        rows.push(&[
+            ("oid", int(database_oid(catalog, name))),
+            ("datname", text(name)),
+            ("datdba", int(role_oid(catalog, owner))),
+            ("datacl", acl(catalog, &Object::Database)),
+            ("encoding", int(6)),
+            ("datlocprovider", text("c")),
+            ("datcollate", text("C")),
+            ("datctype", text("C.UTF-8")),
+            ("datallowconn", flag(true)),
+            ("datconnlimit", int(-1)),
+            ("dattablespace", int(1663)),
+        ])
+    })
+}
+
+fn has_indexes(catalog: &Catalog, relation: &Relation) -> ScalarValue {
+    flag(relation.has_primary_key() || catalog.all_indexes(relation.id).next().is_some())
+}
+
+/// `pg_stat_user_tables`: nothing is counted.
+fn table_statistics(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
+    let mut stored = visible(catalog).filter(|r| matches!(r.kind, RelationKind::Table | RelationKind::MaterializedView));
+    stored.try_for_each(|r| rows.push(&[("relid", int(oid(r))), ("schemaname", text(&r.schema_name)), ("relname", text(&r.name))]))
 }
 
 fn of_kind(catalog: &Catalog, kind: RelationKind) -> impl Iterator<Item = &Arc<Relation>> {
@@ -500,7 +436,7 @@ fn tables(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
             ("schemaname", text(&r.schema_name)),
             ("tablename", text(&r.name)),
             ("tableowner", text(&r.owner)),
-            ("hasindex", flag(has_index(r))),
+            ("hasindexes", has_indexes(catalog, r)),
         ])?;
     }
     Ok(())
@@ -524,31 +460,9 @@ fn matviews(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
             ("schemaname", text(&r.schema_name)),
             ("matviewname", text(&r.name)),
             ("matviewowner", text(&r.owner)),
-            ("hasindexes", flag(false)),
+            ("hasindexes", has_indexes(catalog, r)),
             ("ispopulated", flag(true)),
             ("definition", maybe_text(r.query.clone())),
-        ])?;
-    }
-    Ok(())
-}
-
-fn index_rows(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
-    for r in visible(catalog).filter(|r| has_index(r)) {
-        rows.push(&[
-            ("schemaname", text(&r.schema_name)),
-            ("tablename", text(&r.name)),
-            ("indexname", text(format!("{}_pkey", r.name))),
-            ("indexdef", text(key_definition(r))),
-        ])?;
-    }
-    for index in visible(catalog) {
-        let Some(definition) = secondary_index(catalog, index) else { continue };
-        let table = index.index.as_ref().and_then(|of| catalog.relations.get(&of.table));
-        rows.push(&[
-            ("schemaname", text(&index.schema_name)),
-            ("tablename", maybe_text(table.map(|t| t.name.clone()))),
-            ("indexname", text(&index.name)),
-            ("indexdef", text(definition)),
         ])?;
     }
     Ok(())
@@ -587,7 +501,7 @@ fn users(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
 
 fn foreign_tables(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
     for r in of_kind(catalog, RelationKind::Source) {
-        let options = r.spec.iter().flat_map(|s| &s.options).map(|(name, value)| format!("{name} '{}'", value.replace('\'', "''")));
+        let options = r.spec.iter().flat_map(|s| &s.options).map(|(name, value)| format!("{name}={value}"));
         let options: Vec<ScalarValue> = options.map(|o| ScalarValue::Utf8(Some(o))).collect();
         let options = ScalarValue::List(ScalarValue::new_list_nullable(&options, &DataType::Utf8));
         rows.push(&[("ftrelid", int(oid(r))), ("ftserver", int(oid(r))), ("ftoptions", options)])?;
@@ -625,30 +539,12 @@ pub fn settings(all: Vec<(String, String, String)>) -> Option<Arc<dyn TableProvi
     }))
 }
 
-fn activity(origin: Origin) -> Arc<dyn TableProvider> {
-    let columns = schema(&[
-        ("datid", DataType::Int32),
-        ("datname", DataType::Utf8),
-        ("pid", DataType::Int32),
-        ("usesysid", DataType::Int32),
-        ("usename", DataType::Utf8),
-        ("application_name", DataType::Utf8),
-        ("client_addr", DataType::Utf8),
-        ("backend_start", timestamptz()),
-        ("xact_start", timestamptz()),
-        ("query_start", timestamptz()),
-        ("state_change", timestamptz()),
-        ("wait_event_type", DataType::Utf8),
-        ("wait_event", DataType::Utf8),
-        ("state", DataType::Utf8),
-        ("query", DataType::Utf8),
-        ("backend_type", DataType::Utf8),
-    ]);
+fn activity(origin: Origin, columns: SchemaRef) -> Arc<dyn TableProvider> {
     LazyTable::provider(columns, move |rows| {
         let catalog = origin.view.catalog();
         for s in origin.system.sessions() {
             rows.push(&[
-                ("datid", int(DATABASE_OID)),
+                ("datid", int(database_oid(&catalog, &s.database))),
                 ("datname", text(s.database)),
                 ("pid", int(s.id)),
                 ("usesysid", int(role_oid(&catalog, &s.user))),

@@ -33,9 +33,31 @@ pub(super) fn acl(catalog: &Catalog, object: &Object) -> ScalarValue {
     catalog.grants.get(object).map_or(ScalarValue::Null, |rights| acl_items(owner, catalog.rights_on(object), rights))
 }
 
+/// `acldefault`: what an object of a kind has before any GRANT or REVOKE.
+pub(super) fn default_acl(catalog: &Catalog, kind: &str, owner: i64) -> ScalarValue {
+    use eddyline_protocol::RelationKind;
+    let owner = roles(catalog).find(|(_, role)| i64::from(role.oid) == owner).map_or(ROOT, |(name, _)| name);
+    let (own, everybody): (&[Right], &[Right]) = match kind {
+        "r" => (RelationKind::Table.rights(), &[]),
+        "s" => (RelationKind::Sequence.rights(), &[]),
+        "f" => (RelationKind::Function.rights(), &[Right::Execute]),
+        "n" => (catalog.rights_on(&Object::Schema(String::new())), &[]),
+        "d" => (catalog.rights_on(&Object::Database), &[Right::Connect, Right::Temporary]),
+        "T" | "l" => (&[Right::Usage], &[Right::Usage]),
+        "c" => (&[], &[]),
+        _ => (&[Right::Usage], &[]),
+    };
+    let mut rights = Rights::default();
+    rights.given.extend((!everybody.is_empty()).then(|| (EVERYBODY.to_owned(), everybody.iter().copied().collect())));
+    acl_items(owner, own, &rights)
+}
+
 fn acl_items(owner: &str, own: &[Right], rights: &Rights) -> ScalarValue {
     let item = |role: &str, rights: &mut dyn Iterator<Item = &Right>| {
         let letters: String = rights.map(|right| right.letter()).collect();
+        let is_plain = |name: &str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+        let [role, owner] =
+            [role, owner].map(|name| if is_plain(name) { name.to_owned() } else { format!("\"{}\"", name.replace('"', "\"\"")) });
         ScalarValue::Utf8(Some(format!("{role}={letters}/{owner}")))
     };
     let mut items = Vec::new();
@@ -78,13 +100,6 @@ pub(super) fn tokens(origin: Origin) -> Arc<dyn TableProvider> {
         }
         Ok(())
     })
-}
-
-/// `eddy_member_of`, for psql's `\du`: the roles of a role.
-pub(super) fn member_of(catalog: &Catalog, oid: i64) -> Option<ScalarValue> {
-    let (_, role) = roles(catalog).find(|(_, role)| i64::from(role.oid) == oid)?;
-    let names: Vec<ScalarValue> = role.member_of.into_iter().map(|name| ScalarValue::Utf8(Some(name))).collect();
-    Some(ScalarValue::List(ScalarValue::new_list_nullable(&names, &DataType::Utf8)))
 }
 
 /// `pg_auth_members`.

@@ -71,6 +71,21 @@ pub(super) fn schema(table: &str) -> Option<SchemaRef> {
     TABLES.get(table).cloned()
 }
 
+/// For a view whose missing values are unknown.
+pub(super) fn nullable(of: &Schema) -> SchemaRef {
+    Arc::new(Schema::new(of.fields().iter().map(|field| Field::clone(field).with_nullable(true)).collect::<Vec<_>>()))
+}
+
+/// Reads the text of an `oidvector`.
+fn numbers(of: &DataType) -> datafusion::logical_expr::ScalarUDF {
+    super::functions::fallible("eddy_oidvector", of.clone(), |row| {
+        let text = super::functions::string(row.first()).unwrap_or_default();
+        let oids: Vec<ScalarValue> =
+            text.split(|c: char| !c.is_ascii_digit()).filter_map(|oid| oid.parse::<u32>().ok()).map(Into::into).collect();
+        Ok(Some(ScalarValue::List(ScalarValue::new_list_nullable(&oids, &DataType::UInt32))))
+    })
+}
+
 /// A table with all columns that PostgreSQL has: those that it lacks are NULL.
 pub(super) fn complete(name: &str, table: Arc<dyn TableProvider>) -> DfResult<Arc<dyn TableProvider>> {
     let Some(wanted) = schema(name) else { return Ok(table) };
@@ -81,6 +96,9 @@ pub(super) fn complete(name: &str, table: Arc<dyn TableProvider>) -> DfResult<Ar
             .ok()
             .filter(|own| matches!(own.data_type(), DataType::List(_)) == matches!(field.data_type(), DataType::List(_)));
         match own {
+            None if has.field_with_name(field.name()).is_ok() && field.name() == "proargtypes" => {
+                numbers(field.data_type()).call(vec![col(field.name())]).alias(field.name())
+            }
             Some(own) if own.data_type().is_integer() != field.data_type().is_integer() => col(field.name()),
             Some(_) => {
                 Expr::Cast(datafusion::logical_expr::Cast::new(Box::new(col(field.name())), field.data_type().clone())).alias(field.name())

@@ -1,11 +1,9 @@
 //! Types in the system catalog: the rows of user-defined ones in `pg_type` and `pg_enum`, and the names of all.
 
-use super::functions::{fallible, number, string};
+use super::postgres;
 use super::rights::role_oid;
 use super::table::{Rows, flag, int, text};
-use super::{Origin, postgres};
 use arrow::datatypes::DataType;
-use datafusion::logical_expr::ScalarUDF;
 use eddyline_protocol::{Catalog, ColumnDef, Relation, RelationKind};
 use eddyline_types::{Result, sql_types};
 
@@ -37,6 +35,7 @@ pub(super) fn rows(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
             ("typlen", int(-1)),
             ("typisdefined", flag(true)),
             ("typnotnull", flag(false)),
+            ("typstorage", text("x")),
             ("typdelim", text(",")),
             ("typbasetype", int(0)),
             ("typcollation", int(0)),
@@ -60,29 +59,22 @@ pub(super) fn labels(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
     })
 }
 
+/// The user-defined type with an object id, or whose array type has it.
+pub(super) fn with_oid(catalog: &Catalog, oid: i32) -> Option<&Relation> {
+    postgres::relation_of(catalog, oid % ARRAY_OFFSET).map(AsRef::as_ref).filter(|of| of.kind == RelationKind::Type)
+}
+
 /// The name of a type that datafusion-pg-catalog's `format_type` does not know.
-fn name(catalog: &Catalog, oid: i32) -> Option<String> {
+pub(super) fn name(catalog: &Catalog, oid: i32, search_path: &[String]) -> Option<String> {
     let builtin = sql_types::from_oid(oid as u32).map(|of| sql_types::sql_name(&of));
     let builtin = builtin.filter(|name| name.starts_with("inet") || name.starts_with("cidr") || name == "interval[]");
-    let element = postgres::relation_of(catalog, oid % ARRAY_OFFSET).and_then(|of| of.columns.first()?.declared.as_ref());
     let record = (oid as u32 == sql_types::PG_RECORD.oid).then(|| "record".to_owned());
-    builtin.or(record).or_else(|| Some(format!("{}{}", element?.name, if oid > ARRAY_OFFSET { "[]" } else { "" })))
+    let own = || postgres::name_of(catalog, postgres::oid(with_oid(catalog, oid)?), search_path);
+    builtin.or(record).or_else(|| Some(format!("{}{}", own()?, if oid > ARRAY_OFFSET { "[]" } else { "" })))
 }
 
-fn oid(catalog: &Catalog, name: &str) -> Option<i32> {
-    let builtin = sql_types::parse_name(name.trim_start_matches("pg_catalog.")).map(|of| sql_types::oid(&of) as i32);
-    builtin
-        .or_else(|| user_types(catalog).find(|of| of.name == name || name == format!("{}.{}", of.schema_name, of.name)).map(postgres::oid))
-}
-
-pub(super) fn functions(origin: &Origin) -> [ScalarUDF; 2] {
-    let (names, oids) = (origin.view.clone(), origin.view.clone());
-    [
-        fallible("eddy_type_name", DataType::Utf8, move |row| {
-            Ok(number(row.first()).and_then(|oid| name(&names.catalog(), oid as i32)).map(text))
-        }),
-        fallible("to_regtype", DataType::Int32, move |row| {
-            Ok(string(row.first()).and_then(|name| oid(&oids.catalog(), &name.replace('"', ""))).map(int))
-        }),
-    ]
+pub(super) fn oid(catalog: &Catalog, name: &str, search_path: &[String]) -> Option<i32> {
+    let builtin = sql_types::parse_name(name.replace('"', "").trim_start_matches("pg_catalog.")).map(|of| sql_types::oid(&of) as i32);
+    let (element, offset) = name.strip_suffix("[]").map_or((name, 0), |element| (element, ARRAY_OFFSET));
+    builtin.or_else(|| catalog.named(element, search_path).filter(|of| of.kind == RelationKind::Type).map(|of| postgres::oid(of) + offset))
 }

@@ -1,11 +1,13 @@
 //! Statements of change data capture, and what CREATE and DROP do at the source database.
 
 use super::copy::quoted;
-use super::{ddl, dml, settings};
+use super::settings;
+use crate::ddl;
 use crate::frontend::Frontend;
 use crate::outcome::{Notice, Outcome, Tag};
 use crate::prepared::Binder;
 use crate::session::Session;
+use crate::write::commit;
 use arrow::array::RecordBatch;
 use async_trait::async_trait;
 use eddyline_connect::capture::{self, StoredCopy};
@@ -16,7 +18,7 @@ use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::{Catalog, ConnectorSpec, Relation};
 use eddyline_serving::reader::RelationReader;
 use eddyline_serving::{Cancel, Freshness};
-use eddyline_sql::statement::{Bound, CaptureStatement, CreateRelation};
+use eddyline_sql::statement::{Bound, CaptureStatement, CreateRelation, Ddl, DdlStep};
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 use futures::stream::BoxStream;
 use std::ops::Bound::Unbounded;
@@ -47,9 +49,9 @@ struct Revealed {
 }
 
 impl Revealed {
-    fn of(frontend: &Frontend, source: &Relation) -> Result<Self> {
+    fn of(frontend: &Frontend, catalog: &Catalog, source: &Relation) -> Result<Self> {
         let declared = spec_of(source);
-        let spec = frontend.with_secrets(&declared)?;
+        let spec = frontend.vault().reveal(&declared, &catalog.secrets_of(source.id))?;
         Ok(Revealed { redactor: Redactor::new(&declared, &spec), spec })
     }
 
@@ -62,11 +64,11 @@ pub(crate) async fn run(session: &mut Session, statement: &CaptureStatement, can
     match statement {
         CaptureStatement::FindColumns { .. } => {
             let create = resolve(session, statement, cancel).await?;
-            ddl::create(session, &create, cancel).await
+            ddl::create_one(session, &create, cancel).await
         }
         CaptureStatement::Import { source, schema, listed, are_excluded, into } => {
             session.check_writable("IMPORT FOREIGN SCHEMA")?;
-            let revealed = Revealed::of(&session.frontend, source)?;
+            let revealed = Revealed::of(&session.frontend, &session.catalog(), source)?;
             let mut names = revealed.ask(cancel, capture::schema_tables(&revealed.spec, schema)).await?;
             if let Some(missing) = listed.iter().find(|name| !are_excluded && !names.contains(name)) {
                 return Err(Error::user(
@@ -97,7 +99,7 @@ async fn resolve(session: &Session, statement: &CaptureStatement, cancel: &Cance
     let CaptureStatement::FindColumns { source, table, before, after, has_key } = statement else {
         return Err(Error::internal("no table is created"));
     };
-    let revealed = Revealed::of(&session.frontend, source)?;
+    let revealed = Revealed::of(&session.frontend, &session.catalog(), source)?;
     let found = revealed.ask(cancel, capture::columns(&revealed.spec, table)).await?;
     let mut items: Vec<String> = found.columns.iter().map(|(name, data_type)| format!("{} {data_type}", quoted(name))).collect();
     if items.is_empty() {
@@ -120,21 +122,8 @@ async fn import(session: &mut Session, statements: Vec<String>, cancel: &Cancel)
         let Bound::Capture(statement) = bound.as_ref() else { return Err(Error::internal("no table is created")) };
         tables.push(resolve(session, statement, cancel).await?);
     }
-    let (mut created, mut notices) = (Vec::new(), Vec::new());
-    for create in &tables {
-        match ddl::create_and_wait(session, create, cancel).await {
-            Ok(outcome) => notices.extend(outcome.notices),
-            Err(error) => {
-                if !created.is_empty() {
-                    ddl::drop_with_captures(session, created, true, &Cancel::default()).await?;
-                }
-                return Err(error);
-            }
-        }
-        created.extend(session.frontend.catalog().find(&create.relation.schema_name, &create.relation.name).map(|table| table.id));
-    }
-    notices.extend(wait_briefly(session, &created, cancel).await);
-    Ok(Outcome::done(Tag::Plain("IMPORT FOREIGN SCHEMA".into())).with_notices(notices))
+    let steps = tables.into_iter().map(|create| DdlStep::Create(Box::new(create))).collect();
+    ddl::run(session, &Ddl::new("IMPORT FOREIGN SCHEMA", steps), &[], cancel).await
 }
 
 /// A new source with the names of its slot and publication; `None`: the statement creates something else.
@@ -155,22 +144,22 @@ pub(crate) fn with_generated_names(catalog: &Catalog, create: &CreateRelation) -
 
 /// Checks a captured table against its source, and has the source log it.
 pub(crate) async fn attach(session: &Session, table: &Relation, is_new: bool, cancel: &Cancel) -> Result<Vec<Notice>> {
-    let revealed = Revealed::of(&session.frontend, &*source_of(&session.frontend.catalog(), table)?)?;
+    let revealed = Revealed::of(&session.frontend, &session.catalog(), &*source_of(&session.catalog(), table)?)?;
     let warnings = revealed.ask(cancel, capture::attach(&revealed.spec, &spec_of(table), is_new)).await?;
     Ok(warnings.into_iter().map(|warning| Notice::warning("01000", warning)).collect())
 }
 
 /// Removes from the source databases what the relations needed that have gone since `before`. A server that is away does not keep them here.
-pub(crate) async fn release(session: &Session, before: &Catalog) -> Vec<Notice> {
-    let (now, cancel, mut notices) = (session.frontend.catalog(), Cancel::default(), Vec::new());
+pub(crate) async fn release(frontend: &Frontend, before: &Catalog) -> Vec<Notice> {
+    let (now, cancel, mut notices) = (frontend.catalog(), Cancel::default(), Vec::new());
     for gone in before.relations.values().filter(|relation| !now.relations.contains_key(&relation.id)) {
         let releasing = async {
             if gone.is_capture() {
-                let revealed = Revealed::of(&session.frontend, gone)?;
+                let revealed = Revealed::of(frontend, before, gone)?;
                 revealed.ask(&cancel, capture::tear_down(&revealed.spec)).await?;
             } else if let Ok(source) = source_of(&now, gone) {
                 let others: Vec<&ConnectorSpec> = now.captured_tables(source.id).filter_map(|table| table.spec.as_ref()).collect();
-                let revealed = Revealed::of(&session.frontend, &source)?;
+                let revealed = Revealed::of(frontend, &now, &source)?;
                 revealed.ask(&cancel, capture::detach(&revealed.spec, &spec_of(gone), &others)).await?;
             }
             Ok::<(), Error>(())
@@ -228,6 +217,9 @@ pub(crate) async fn wait_for_snapshot(frontend: &Frontend, table: ObjectId, canc
 
 /// Gives new sources and small snapshots the time to finish, so that the next statement finds their rows.
 pub(crate) async fn wait_briefly(session: &mut Session, relations: &[ObjectId], cancel: &Cancel) -> Vec<Notice> {
+    if relations.is_empty() {
+        return Vec::new();
+    }
     let until = clock::now() + if session.variables.is_on("background_ddl") { Duration::ZERO } else { SHORT_SNAPSHOT };
     let (catalog, mut notices) = (session.frontend.catalog(), Vec::new());
     for relation in relations.iter().filter_map(|id| catalog.relations.get(id)) {
@@ -248,7 +240,7 @@ pub(crate) async fn wait_briefly(session: &mut Session, relations: &[ObjectId], 
             }
         });
     }
-    if notices.is_empty() && dml::flush(session, cancel).await.is_err() {
+    if notices.is_empty() && commit::flush(session, cancel).await.is_err() {
         notices.push(Notice::notice("the rows arrive with the next checkpoint"));
     }
     notices
@@ -264,7 +256,7 @@ async fn resnapshot(session: &mut Session, tables: &[Arc<Relation>], tag: &str, 
         let mut options = spec_of(table).options;
         options.insert(SNAPSHOT_REQUEST.to_owned(), format!("{:x}", random::next_u64()));
         let change = CatalogChange::Configure { relation: table.id, options, definition: table.definition.clone() };
-        cancel.race(session.frontend.coordinator().change_catalog(change)).await?;
+        ddl::change_one(session, change, tag, false, cancel).await?;
     }
     notices.extend(wait_briefly(session, &tables.iter().map(|table| table.id).collect::<Vec<_>>(), cancel).await);
     Ok(Outcome::done(Tag::Plain(tag.to_owned())).with_notices(notices))
@@ -300,7 +292,8 @@ impl StoredCopy for PinnedCopy<'_> {
 async fn verify(session: &Session, table: &Relation, cancel: &Cancel) -> Result<Outcome> {
     let frontend = &session.frontend;
     let source = source_of(&frontend.catalog(), table)?;
-    let (revealed, mut copy) = (Revealed::of(frontend, &source)?, PinnedCopy { frontend, table, source: source.id, reader: None });
+    let (revealed, mut copy) =
+        (Revealed::of(frontend, &frontend.catalog(), &source)?, PinnedCopy { frontend, table, source: source.id, reader: None });
     let mut attempts = 1;
     let found = loop {
         wait_for_snapshot(frontend, table.id, cancel).await?;

@@ -3,15 +3,15 @@
 use crate::defaults::column_defaults;
 use crate::outcome::{Notice, Outcome, Tag};
 use crate::prepared::Binder;
-use crate::run::{dml, query};
+use crate::run::query;
 use crate::session::{Session, Statement};
+use crate::write::statement;
 use arrow::array::{ArrayRef, AsArray, RecordBatch, RecordBatchOptions, new_null_array};
 use arrow::datatypes::{Field, Schema};
 use eddyline_connect::Undecoded;
 use eddyline_expr::{CompiledExpr, assignment};
 use eddyline_protocol::{ConnectorSpec, Relation};
 use eddyline_serving::Cancel;
-use eddyline_serving::dml::DmlRows;
 use eddyline_sql::statement::{Bound, CopyIn, CopyOptions, SelectQuery};
 use eddyline_types::{Epoch, Error, Result, SqlState};
 use futures::StreamExt;
@@ -40,14 +40,14 @@ pub(crate) async fn insert_rows(session: &mut Session, into: &CopyIn, rows: &Rec
 pub(crate) async fn copy_in(session: &mut Session, copy: &CopyIn, rows: RecordBatch, cancel: &Cancel) -> Result<(u64, Epoch)> {
     session.transaction.check_alive()?;
     session.check_table_writable(copy.relation, "COPY FROM")?;
-    let (relation, changes) = new_rows(session, copy, rows, cancel).await?;
-    let epoch = dml::insert(session, &relation, changes.changes, cancel).await?;
-    Ok((changes.affected, epoch.unwrap_or_default()))
+    let (relation, rows) = new_rows(session, copy, rows, cancel).await?;
+    let (count, epoch) = statement::insert(session, &relation, rows, cancel).await?;
+    Ok((count, epoch.unwrap_or_default()))
 }
 
 /// What the rows of a COPY become in their table. Writes nothing.
-pub(crate) async fn new_rows(session: &Session, copy: &CopyIn, rows: RecordBatch, cancel: &Cancel) -> Result<(Arc<Relation>, DmlRows)> {
-    let catalog = session.frontend.catalog();
+pub(crate) async fn new_rows(session: &Session, copy: &CopyIn, rows: RecordBatch, cancel: &Cancel) -> Result<(Arc<Relation>, RecordBatch)> {
+    let catalog = session.view.stored();
     let relation = catalog
         .relations
         .get(&copy.relation)
@@ -77,8 +77,7 @@ pub(crate) async fn new_rows(session: &Session, copy: &CopyIn, rows: RecordBatch
     let schema =
         Schema::new(columns.iter().enumerate().map(|(i, c)| Field::new(format!("c{i}"), c.data_type().clone(), true)).collect::<Vec<_>>());
     let full = RecordBatch::try_new_with_options(Arc::new(schema), columns, &options)?;
-    let changes = eddyline_serving::dml::from_given(&relation, full, cancel)?;
-    Ok((relation, changes))
+    eddyline_serving::write::rows::fitted(&relation, full).map(|rows| (relation, rows))
 }
 
 /// REPLAY ERRORS: decodes payloads again; those that are rows now are inserted, all or none.
@@ -90,7 +89,7 @@ pub(crate) async fn replay(
     cancel: &Cancel,
 ) -> Result<Outcome> {
     session.check_writable("REPLAY ERRORS")?;
-    let spec = session.frontend.with_secrets(spec)?;
+    let spec = session.with_secrets(spec)?;
     let mut found = query::select(session, errors, &[], cancel).await?;
     let mut messages = Vec::new();
     while let Some(batch) = found.rows.next().await {
@@ -101,7 +100,7 @@ pub(crate) async fn replay(
         );
     }
     let (rows, refused) =
-        cancel.race(eddyline_connect::decode_again(&spec, &column_defaults(&session.frontend.catalog(), &spec.columns), &messages)).await?;
+        cancel.race(eddyline_connect::decode_again(&spec, &column_defaults(&session.catalog(), &spec.columns), &messages)).await?;
     let mut notices = Vec::new();
     if let Some(first) = refused.first() {
         notices.push(Notice::notice(format!(

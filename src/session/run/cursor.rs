@@ -6,7 +6,7 @@ use crate::run::query;
 use crate::session::Session;
 use arrow::array::{ArrayRef, RecordBatch, UInt32Array};
 use arrow::compute::{concat_batches, take_record_batch};
-use arrow::datatypes::SchemaRef;
+use arrow::datatypes::{Field, Schema, SchemaRef};
 use eddyline_serving::Cancel;
 use eddyline_sql::statement::{CursorOptions, Motion, SelectQuery};
 use eddyline_types::chunk::slice_bytes;
@@ -190,6 +190,20 @@ pub(crate) async fn declare(
     let schema = outcome.schema.ok_or_else(|| Error::internal("a query has no columns"))?;
     session.cursors.insert(name.to_owned(), Cursor::new(schema, outcome.rows, options, session.account.charge()));
     Ok(Outcome::done(Tag::Plain("DECLARE CURSOR".into())).with_notices(outcome.notices))
+}
+
+impl Session {
+    /// Makes a cursor of the rest of a portal's rows.
+    pub fn adopt_cursor(&mut self, name: &str, schema: &SchemaRef, rows: RowStream) {
+        let fields = schema.fields().iter().map(|field| Field::clone(field).with_data_type(self.client_type(field.data_type())));
+        let schema = Schema::new(fields.collect::<Vec<_>>());
+        self.cursors.insert(name.to_owned(), Cursor::new(schema.into(), rows, CursorOptions::default(), self.account.charge()));
+    }
+
+    /// The protocol's Close for a cursor.
+    pub fn close_cursor(&mut self, name: &str) {
+        self.cursors.remove(name);
+    }
 }
 
 /// FETCH and MOVE.

@@ -1,10 +1,12 @@
 //! What is being created: in the background, waited for, not wanted any more.
 
+use crate::ddl::create;
 use crate::outcome::{Notice, Outcome, Tag};
-use crate::run::{capture, ddl, dml};
+use crate::run::capture;
 use crate::session::Session;
+use crate::write::commit;
 use eddyline_env::{clock, random, spawn};
-use eddyline_protocol::{Catalog, JobStatus, Relation};
+use eddyline_protocol::{Catalog, JobStatus};
 use eddyline_serving::Cancel;
 use eddyline_sql::statement::CreateRelation;
 use eddyline_types::{Error, JobId, ObjectId, Result, SqlState};
@@ -22,27 +24,25 @@ fn is_being_created(catalog: &Catalog, id: ObjectId) -> bool {
 }
 
 /// CREATE with `background_ddl`: returns when the job has begun, or has failed before that.
-pub(crate) async fn in_background(session: &Session, create: &CreateRelation, cancel: &Cancel) -> Result<Outcome> {
-    let coordinator = session.frontend.coordinator().clone();
-    let (create, shards, relation) = (create.clone(), session.variables.shards()?, &create.relation);
-    let made = Relation { created_ms: clock::unix_millis(), ..relation.clone() };
-    let notices: Vec<Notice> = create.notices.iter().map(Notice::notice).collect();
+pub(crate) async fn in_background(session: &Session, create: &CreateRelation, cancel: &Cancel) -> Result<Vec<Notice>> {
+    let (coordinator, new, relation) = (session.frontend.coordinator().clone(), create::new_relation(session, create)?, &create.relation);
+    let mut notices: Vec<Notice> = create.notices.iter().map(Notice::notice).collect();
     let mut task = spawn::task("CREATE in the background", async move {
-        let created = ddl::create_on_nodes(&*coordinator, random::next_u64(), &create, &made, shards, &Cancel::default()).await;
+        let created = create::create_on_nodes(&*coordinator, random::next_u64(), &new, &Cancel::default()).await;
         if let Err(error) = &created {
-            tracing::warn!(name = made.name, %error, "what was to be created in the background is not there");
+            tracing::warn!(name = new.relation.name, %error, "what was to be created in the background is not there");
         }
         created
     });
-    let done = Outcome::done(Tag::Plain("CREATE MATERIALIZED VIEW".into())).with_notices(notices);
     loop {
         if let Some(ended) = clock::timeout(LOOK, &mut task).await {
-            return ended.map_err(|e| Error::internal(format!("CREATE ended with a bug: {e}")))?.map(|_| done);
+            return ended.map_err(|e| Error::internal(format!("CREATE ended with a bug: {e}")))?.map(|_| notices);
         }
         cancel.check()?;
-        if let Some(found) = session.frontend.catalog().find_any(&relation.schema_name, &relation.name) {
+        if let Some(found) = session.catalog().find_any(&relation.schema_name, &relation.name) {
             let text = format!("job {} goes on in the background; SHOW JOBS tells whether it still does, and WAIT waits for it", found.id);
-            return Ok(done.with_notices([Notice::notice(text)]));
+            notices.push(Notice::notice(text));
+            return Ok(notices);
         }
     }
 }
@@ -68,24 +68,24 @@ pub(crate) async fn first_rows(session: &Session, id: ObjectId) {
 /// WAIT: for backfills, and for the snapshots of captured tables.
 pub(crate) async fn wait(session: &mut Session, cancel: &Cancel) -> Result<Outcome> {
     let is_busy = |catalog: &Catalog| catalog.jobs.values().any(|job| job.status == JobStatus::Creating);
-    while is_busy(&session.frontend.catalog()) {
+    while is_busy(&session.catalog()) {
         cancel.check()?;
         clock::sleep(LOOK).await;
     }
-    let tables: Vec<_> = session.frontend.catalog().relations.values().filter(|table| table.captured_from().is_some()).cloned().collect();
+    let tables: Vec<_> = session.catalog().relations.values().filter(|table| table.captured_from().is_some()).cloned().collect();
     for table in &tables {
         capture::wait_for_snapshot(&session.frontend, table.id, cancel).await?;
     }
     if !tables.is_empty() {
         // The last rows of a snapshot can be read after the next barrier.
-        dml::flush(session, cancel).await?;
+        commit::flush(session, cancel).await?;
     }
     Ok(Outcome::done(Tag::Plain("WAIT".into())))
 }
 
 /// CANCEL JOBS.
 pub(crate) async fn cancel(session: &Session, jobs: &[ObjectId], cancel: &Cancel) -> Result<Outcome> {
-    let catalog = session.frontend.catalog();
+    let catalog = session.catalog();
     if let Some(other) = jobs.iter().find(|job| !is_being_created(&catalog, **job)) {
         let error = Error::user(SqlState::UNDEFINED_OBJECT, format!("job {other} is not being created"));
         return Err(error.with_hint("SHOW JOBS lists those that are. What is there is dropped with DROP."));
@@ -93,7 +93,7 @@ pub(crate) async fn cancel(session: &Session, jobs: &[ObjectId], cancel: &Cancel
     for job in jobs {
         session.frontend.coordinator().cancel_create(u64::from(job.0)).await?;
     }
-    let is_left = || jobs.iter().any(|job| session.frontend.catalog().relations.contains_key(job));
+    let is_left = || jobs.iter().any(|job| session.catalog().relations.contains_key(job));
     let gone = async {
         while is_left() {
             cancel.check()?;

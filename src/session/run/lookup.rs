@@ -27,7 +27,7 @@ pub fn has_lookup(relation: &Relation) -> bool {
 }
 
 fn check_readable(session: &Session, relation: &Relation) -> Result<()> {
-    let catalog = session.frontend.catalog();
+    let catalog = session.catalog();
     let may = |right, object: &Object| catalog.may(session.user(), right, object);
     if may(Right::Usage, &Object::Schema(relation.schema_name.clone())) && may(Right::Select, &Object::Relation(relation.id)) {
         return Ok(());

@@ -1,15 +1,13 @@
 //! Carries out bound statements: one file for each kind.
 //!
-//! [`query`] (SELECT), [`dml`] (INSERT, UPDATE, DELETE), [`ddl`] (CREATE, DROP), [`jobs`] (what is being created), [`alter`] (ALTER TABLE), [`replace`] (CREATE OR REPLACE), [`recover`], [`capture`] (change data capture), [`copy`], [`settings`] (SET, SHOW, EXPLAIN, BEGIN and its kin),
+//! [`query`] (SELECT), [`jobs`] (what is being created), [`recover`], [`capture`] (change data capture), [`copy`], [`settings`] (SET, SHOW, EXPLAIN), `control` (BEGIN and its kin),
 //! [`named`] (PREPARE, EXECUTE), [`cursor`] (DECLARE, FETCH), [`follow`] (SUBSCRIBE), [`lookup`] (rows by key, without a statement), [`once`] (inserts that may be sent twice), [`store`] (VERIFY STORE, VACUUM FULL).
+//! Writes are in `crate::write`, DDL is in `crate::ddl`.
 
-pub mod alter;
 pub mod capture;
-mod compound;
+pub(crate) mod control;
 pub mod copy;
 pub mod cursor;
-pub mod ddl;
-pub mod dml;
 pub mod follow;
 pub mod jobs;
 pub mod lookup;
@@ -17,18 +15,20 @@ pub mod named;
 pub mod once;
 pub mod query;
 pub mod recover;
-pub mod replace;
 pub mod roles;
 pub mod settings;
 pub mod store;
 
+use crate::ddl;
 use crate::outcome::{Outcome, Tag};
 use crate::prepared::{Binder, Prepared};
 use crate::session::Session;
+use crate::write::{commit, compound, statement};
 use arrow::array::ArrayRef;
 use eddyline_env::clock;
+use eddyline_protocol::catalog::CatalogChange;
 use eddyline_serving::Cancel;
-use eddyline_sql::statement::{Bound, SavepointKind};
+use eddyline_sql::statement::{Bound, DdlStep};
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
 use futures::future::BoxFuture;
 use std::time::Duration;
@@ -37,21 +37,23 @@ use std::time::Duration;
 pub(crate) async fn run(session: &mut Session, prepared: &Prepared, parameters: &[ArrayRef], cancel: &Cancel) -> Result<Outcome> {
     check_parameters(prepared, parameters)?;
     take_settings(session)?;
-    session.publish_access_mode()?;
+    session.publish_modes()?;
     let version = session.frontend.catalog().version;
     let bound = match prepared.current_plan(session) {
         Ok(bound) => bound,
         // COMMIT and ROLLBACK must work in a failed block; binding them needs nothing that could have failed.
         Err(e) => return Err(session.transaction.check_alive().err().unwrap_or(e)),
     };
-    let ends_failure = matches!(*bound, Bound::Commit | Bound::Rollback | Bound::Savepoint { kind: SavepointKind::RollBack, .. });
-    if !ends_failure {
+    if !matches!(&*bound, Bound::Transaction(statement) if control::ends_failure(statement)) {
         session.transaction.check_alive()?;
+        session.view.check()?;
     }
-    // DDL takes effect at once: what was changed before it does, too, unless somebody said BEGIN.
-    if session.transaction.is_implicit() && is_ddl(&bound) {
-        Box::pin(dml::write_collected(session, cancel)).await?;
+    if session.transaction.is_implicit() && runs_alone(session, &bound) {
+        let ended = Box::pin(commit::end_block(session, cancel)).await?;
+        session.notices.extend(ended.notices);
     }
+    let progress = |session: &Session| (session.transaction.writes(), session.view.len());
+    let before = progress(session);
     let mut done = run_bound(session, &bound, parameters, cancel).await;
     while done.as_ref().is_err_and(eddyline_serving::pin::is_incomplete) && is_read_first(&bound) {
         cancel.check()?;
@@ -61,7 +63,7 @@ pub(crate) async fn run(session: &mut Session, prepared: &Prepared, parameters: 
     }
     for attempt in 0..ALTERED {
         match &done {
-            Err(e) if is_repeatable(&bound, e) && is_alone(session, &bound) && is_outdated(session, version).await => {}
+            Err(e) if is_repeatable(&bound, e) && progress(session) == before && is_outdated(session, version).await => {}
             _ => break,
         }
         if attempt > 0 {
@@ -103,24 +105,21 @@ const ALTERED: usize = 9;
 /// Whether nothing came of a statement that has failed, so that it can be run once more.
 fn is_repeatable(bound: &Bound, error: &Error) -> bool {
     match bound {
+        _ if error.sqlstate() == SqlState("40P01") => false,
         Bound::Query(_) => matches!(error.kind(), ErrorKind::Internal | ErrorKind::Conflict),
-        Bound::Dml(_) | Bound::InsertRows { .. } => error.kind() == ErrorKind::Conflict,
-        // Somebody else has dropped part of it.
-        Bound::Drop(_) | Bound::DropSchema { .. } => error.sqlstate() == SqlState::UNDEFINED_TABLE,
+        Bound::Dml(_) | Bound::Compound(_) | Bound::InsertRows { .. } => error.kind() == ErrorKind::Conflict,
+        // Somebody else has altered what it names, or dropped part of it.
+        Bound::Ddl(_) => error.kind() == ErrorKind::Conflict || error.sqlstate() == SqlState::UNDEFINED_TABLE,
         _ => false,
     }
-}
-
-/// Whether nothing of a transaction hangs on a statement. DDL is no part of the one that a text is.
-fn is_alone(session: &Session, bound: &Bound) -> bool {
-    !session.transaction.is_open() || (session.transaction.is_implicit() && is_ddl(bound))
 }
 
 /// Whether the catalog is another one than when a statement began. What ended the statement may be known here a little before that.
 async fn is_outdated(session: &Session, version: u64) -> bool {
     for _ in 0..10 {
-        if session.frontend.catalog().version != version {
-            return true;
+        // A transaction gets many conflicts that are not about the catalog, and is run again by its client.
+        if session.frontend.catalog().version != version || session.transaction.is_open() {
+            return session.frontend.catalog().version != version;
         }
         clock::sleep(Duration::from_millis(10)).await;
     }
@@ -136,31 +135,51 @@ fn take_settings(session: &mut Session) -> Result<()> {
     Ok(())
 }
 
-fn is_ddl(bound: &Bound) -> bool {
-    matches!(
-        bound,
-        Bound::CreateRelation(_)
-            | Bound::Drop(_)
-            | Bound::CreateSchema { .. }
-            | Bound::DropSchema { .. }
-            | Bound::Flush
-            | Bound::Compact
-            | Bound::Node(_)
-            | Bound::BackUp { .. }
-            | Bound::DropBackup { .. }
-    ) || matches!(
-        bound,
-        Bound::InSteps { .. }
-            | Bound::FindColumns { .. }
-            | Bound::RefreshSchema(_)
-            | Bound::Capture(_)
-            | Bound::ChangeCatalog { .. }
-            | Bound::SetSecret { .. }
-            | Bound::SetRole(_)
-            | Bound::CreateToken(_)
-            | Bound::AlterTable(_)
-            | Bound::Replace(_)
-    )
+/// Whether a statement cannot be part of an implicit transaction, which is then committed before it: it acts on, or waits for, what is committed.
+fn runs_alone(session: &Session, bound: &Bound) -> bool {
+    match bound {
+        Bound::CreateRelation(create) => ddl::create::is_in_background(session, create),
+        Bound::Ddl(ddl) => matches!(ddl.steps.as_slice(), [DdlStep::Change(CatalogChange::CreateDatabase { .. })]),
+        Bound::Capture(statement) => matches!(**statement, eddyline_sql::statement::CaptureStatement::Verify { .. }),
+        Bound::DropDatabase { .. }
+        | Bound::Flush
+        | Bound::Wait
+        | Bound::Recover
+        | Bound::CancelJobs(_)
+        | Bound::Follow(_)
+        | Bound::Discard(_)
+        | Bound::VerifyStore
+        | Bound::Compact
+        | Bound::Node(_)
+        | Bound::BackUp { .. }
+        | Bound::DropBackup { .. } => true,
+        Bound::FindColumns { .. }
+        | Bound::RefreshSchema(_)
+        | Bound::SetSecret { .. }
+        | Bound::SetRole(_)
+        | Bound::CreateToken(_)
+        | Bound::Replay { .. }
+        | Bound::Query(_)
+        | Bound::Dml(_)
+        | Bound::Compound(_)
+        | Bound::CopyIn(_)
+        | Bound::InsertRows { .. }
+        | Bound::CopyOut { .. }
+        | Bound::Explain { .. }
+        | Bound::ExplainExecute { .. }
+        | Bound::Analyze { .. }
+        | Bound::SetVariable { .. }
+        | Bound::ShowVariable { .. }
+        | Bound::ResetVariable { .. }
+        | Bound::Transaction(_)
+        | Bound::Prepare { .. }
+        | Bound::Execute { .. }
+        | Bound::Deallocate { .. }
+        | Bound::Declare { .. }
+        | Bound::Fetch { .. }
+        | Bound::Close { .. }
+        | Bound::Nothing { .. } => false,
+    }
 }
 
 /// Boxed, because EXECUTE runs another statement.
@@ -174,25 +193,18 @@ pub(crate) fn dispatch<'a>(
         match bound {
             Bound::Query(select) => query::select(session, select, parameters, cancel).await,
             Bound::Compound(statement) => Box::pin(compound::run(session, statement, parameters, cancel)).await,
-            Bound::Dml(statement) => dml::run(session, statement, parameters, cancel).await,
-            Bound::CreateRelation(create) => ddl::create(session, create, cancel).await,
-            Bound::Drop(drop) => ddl::drop_relations(session, drop, cancel).await,
+            Bound::Dml(dml) => statement::run(session, dml, parameters, cancel).await,
+            Bound::CreateRelation(create) => Box::pin(ddl::create_one(session, create, cancel)).await,
+            Bound::Ddl(statement) => Box::pin(ddl::run(session, statement, parameters, cancel)).await,
+            Bound::DropDatabase { name, is_forced } => ddl::database::drop_database(session, name, *is_forced, cancel).await,
             Bound::FindColumns { spec, before, after } => {
-                let text = ddl::with_columns(session, spec, before, after, cancel).await?;
-                let statement = session.parse(&text)?.pop().ok_or_else(|| Error::internal("an empty statement"))?;
-                let bound = Binder::of(session).bind(&statement)?;
-                dispatch(session, &bound, &[], cancel).await
+                let text = ddl::create::with_columns(session, spec, before, after, cancel).await?;
+                run_text(session, &text, cancel).await
             }
-            Bound::RefreshSchema(relation) => ddl::refresh_schema(session, relation, cancel).await,
+            Bound::RefreshSchema(relation) => ddl::create::refresh_schema(session, relation, cancel).await,
             Bound::Capture(statement) => Box::pin(capture::run(session, statement, cancel)).await,
-            Bound::InSteps { statements, undo, tag } => in_steps(session, statements, undo.as_deref(), tag, cancel).await,
             Bound::SetRole(role) => roles::set(session, role, cancel).await,
             Bound::CreateToken(token) => crate::tokens::create(session, token, cancel).await,
-            Bound::Replace(view) => replace::replace(session, view, cancel).await,
-            Bound::AlterTable(table) => alter::run(session, table, cancel).await,
-            Bound::CreateSchema { name, if_not_exists } => ddl::create_schema(session, name, *if_not_exists).await,
-            Bound::DropSchema { name, relations } => ddl::drop_schema(session, name, relations, cancel).await,
-            Bound::ChangeCatalog { change, tag, lenient } => ddl::change_catalog(session, change, tag, *lenient, cancel).await,
             Bound::Replay { errors, spec, into } => copy::replay(session, errors, spec, into, cancel).await,
             Bound::SetSecret { name, value, replace, if_not_exists } => {
                 ddl::set_secret(session, name, value, *replace, *if_not_exists, cancel).await
@@ -207,10 +219,17 @@ pub(crate) fn dispatch<'a>(
                 dispatch(session, &bound, &[], cancel).await
             }
             Bound::Analyze { query, lookup } => query::analyze(session, query, lookup.as_deref(), cancel).await,
+            Bound::SetVariable { name, value, local: false } if settings::opts_out_of_transactions(session, name) => {
+                let done = settings::set(session, name, value.as_deref(), false)?;
+                Box::pin(commit::end_block(session, cancel)).await?;
+                Ok(done.with_notices([crate::outcome::Notice::notice(
+                    "the transaction block has ended: each statement commits by itself, as in RisingWave",
+                )]))
+            }
             Bound::SetVariable { name, value, local } => settings::set(session, name, value.as_deref(), *local),
             Bound::ShowVariable { name } => settings::show(session, name),
             Bound::ResetVariable { name } => settings::reset(session, name.as_deref()),
-            Bound::Flush => dml::flush(session, cancel).await,
+            Bound::Flush => commit::flush(session, cancel).await,
             Bound::CancelJobs(jobs) => jobs::cancel(session, jobs, cancel).await,
             Bound::Wait => jobs::wait(session, cancel).await,
             Bound::Recover => recover::recover(session, cancel).await,
@@ -226,10 +245,7 @@ pub(crate) fn dispatch<'a>(
                 cancel.race(session.frontend.coordinator().order(*order)).await?;
                 Ok(Outcome::done(Tag::Plain("ALTER SYSTEM".into())))
             }
-            Bound::Begin { read_only } => settings::begin(session, *read_only),
-            Bound::Commit => dml::commit(session, cancel).await,
-            Bound::Rollback => settings::rollback(session),
-            Bound::Savepoint { kind, name } => dml::savepoint(session, *kind, name),
+            Bound::Transaction(statement) => control::run(session, statement, cancel).await,
             Bound::Prepare { name, types, statement } => named::prepare(session, name, types, statement).await,
             Bound::Execute { name, values } => {
                 let arrays =
@@ -253,28 +269,8 @@ pub(crate) fn dispatch<'a>(
     })
 }
 
-/// Statements in place of one.
-async fn in_steps(session: &mut Session, statements: &[String], undo: Option<&str>, tag: &'static str, cancel: &Cancel) -> Result<Outcome> {
-    let mut last = Outcome::done(Tag::Empty);
-    for (number, text) in statements.iter().enumerate() {
-        match step(session, text, cancel).await {
-            Ok(outcome) => last = outcome,
-            Err(e) => {
-                if let (Some(undo), true) = (undo, number > 0) {
-                    step(session, undo, &Cancel::default()).await?;
-                }
-                return Err(e);
-            }
-        }
-    }
-    let tag = match (tag, &last.tag) {
-        ("SELECT", Tag::Affected(_, rows)) => Tag::Affected(tag, *rows),
-        _ => Tag::Plain(tag.to_owned()),
-    };
-    Ok(Outcome { tag, ..last })
-}
-
-async fn step(session: &mut Session, text: &str, cancel: &Cancel) -> Result<Outcome> {
+/// Runs a statement that was completed with columns which only a connector knows.
+pub(crate) async fn run_text(session: &mut Session, text: &str, cancel: &Cancel) -> Result<Outcome> {
     let statement = session.parse(text)?.pop().ok_or_else(|| Error::internal("an empty statement"))?;
     let bound = Binder::of(session).bind(&statement)?;
     dispatch(session, &bound, &[], cancel).await

@@ -3,8 +3,9 @@
 //! The keys of a table are rows of a table of their own, so that only these two share a domain. It comes with the first key and goes with its table.
 
 use crate::frontend::{DATABASE, Frontend, Protocol, SessionOptions};
-use crate::run::{copy, dml};
+use crate::run::copy;
 use crate::session::Session;
+use crate::write::{commit, constraints, locks};
 use arrow::array::{ArrayRef, AsArray, Int64Array, RecordBatch, StringArray};
 use arrow::datatypes::Int64Type;
 use eddyline_env::{clock, spawn};
@@ -81,9 +82,9 @@ pub(crate) async fn insert(
     let serving = session.frontend.serving().clone();
     let desc = serving.pin(&[keys.id], Freshness::Latest)?.relation(keys.id)?.1;
     let stored = desc.key_codec()?.encode(std::slice::from_ref(&key), 1)?;
-    let mut locks = dml::no_locks(session);
+    let mut held = locks::none(session);
     // The same request may be on its way.
-    dml::lock(session, &mut locks, keys.id, Some(&stored), cancel).await?;
+    locks::rows(session, &mut held, keys.id, Some(&stored), cancel).await?;
     let point = serving.pin(&[keys.id], Freshness::Latest)?;
     let reader = RelationReader::new(&point, keys.id)?;
     let (found, before) = cancel.race(reader.get(&stored, &[1, 2])).await?;
@@ -95,7 +96,7 @@ pub(crate) async fn insert(
         let rows = before.column(1).as_primitive::<Int64Type>().value(0).cast_unsigned();
         // It may be seen, and not be durable yet.
         let epoch = reader.epoch();
-        dml::flush(session, cancel).await?;
+        commit::flush(session, cancel).await?;
         return Ok(Done { rows, epoch, again: true });
     }
     session.begin_text();
@@ -110,22 +111,25 @@ pub(crate) async fn insert(
             ("rows", of_rows),
             ("at", at),
         ])?;
-        let written = eddyline_serving::dml::from_given(&keys, row, cancel)?;
-        let held = session.account.hold(0)?;
-        session.transaction.collect(&keys, &desc, &written.changes, locks, held)?;
+        let written = eddyline_serving::write::rows::from_given(&keys, row, cancel)?;
+        session.transaction.keep(held);
+        constraints::collect(session, &keys, &written.changes)?;
         Ok::<_, Error>(count)
     };
-    let inserted = inserted.await.inspect_err(|_| session.transaction.fail());
-    let epoch = dml::end_block(session, cancel).await;
-    let (rows, epoch) = (inserted?, epoch?);
+    let inserted = inserted.await;
+    let (rows, epoch) = commit::end_own(session, true, inserted, cancel).await?;
     sweep(&session.frontend, &keys);
     Ok(Done { rows, epoch: epoch.unwrap_or_default(), again: false })
 }
 
 /// The table of a table's keys; made if there is none.
 pub(crate) async fn keys_of(frontend: &Frontend, relation: &Relation) -> Result<Arc<Relation>> {
-    let name = format!("of_{}", relation.id);
-    if let Some(found) = frontend.catalog().find(SCHEMA, &name) {
+    own_table(frontend, &format!("of_{}", relation.id)).await
+}
+
+/// A table of keys that the server keeps for itself; made if there is none.
+pub(crate) async fn own_table(frontend: &Frontend, name: &str) -> Result<Arc<Relation>> {
+    if let Some(found) = frontend.catalog().find(SCHEMA, name) {
         return Ok(found.clone());
     }
     as_root(frontend, &format!("CREATE SCHEMA IF NOT EXISTS {SCHEMA}")).await?;
@@ -133,7 +137,7 @@ pub(crate) async fn keys_of(frontend: &Frontend, relation: &Relation) -> Result<
     as_root(frontend, &format!("CREATE TABLE IF NOT EXISTS {SCHEMA}.{name} ({columns})")).await?;
     // Another request may be making it.
     for _ in 0..LOOKS {
-        if let Some(found) = frontend.catalog().find(SCHEMA, &name) {
+        if let Some(found) = frontend.catalog().find(SCHEMA, name) {
             return Ok(found.clone());
         }
         clock::sleep(LOOK).await;
@@ -142,19 +146,19 @@ pub(crate) async fn keys_of(frontend: &Frontend, relation: &Relation) -> Result<
 }
 
 /// A session of the server itself, whose writes are durable when they are answered.
-pub(crate) fn own_session(frontend: &Frontend) -> Result<Session> {
+pub(crate) fn own_session(frontend: &Frontend, database: &str) -> Result<Session> {
     let options = SessionOptions {
         protocol: Protocol::Http,
         user: ROOT.into(),
-        database: DATABASE.into(),
+        database: database.into(),
         peer: "the server itself".into(),
-        settings: vec![("synchronous_commit".into(), "on".into())],
+        settings: vec![("synchronous_commit".into(), "on".into()), ("default_transaction_isolation".into(), "read committed".into())],
     };
     frontend.open(options)
 }
 
 async fn as_root(frontend: &Frontend, sql: &str) -> Result<()> {
-    let mut session = own_session(frontend)?;
+    let mut session = own_session(frontend, DATABASE)?;
     for statement in session.parse(sql)? {
         session.run(&statement).await?;
     }

@@ -1,17 +1,20 @@
 //! SELECT: waits for what the session itself wrote, pins a read point, and goes to the point read or to the query engine.
 
+use crate::draft::StoredView;
 use crate::outcome::{Notice, Outcome, Tag};
-use crate::run::{dml, settings};
+use crate::run::settings;
 use crate::session::Session;
+use crate::write::{commit, isolation, locks};
 use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
 use eddyline_env::clock;
 use eddyline_protocol::frontier::Frontier;
-use eddyline_protocol::{Catalog, JobStatus};
+use eddyline_protocol::{Catalog, JobStatus, RelationKind};
 use eddyline_serving::query::scalars;
 use eddyline_serving::{Cancel, Freshness, PointRead, Profile, QueryRun, ReadPoint};
 use eddyline_sql::statement::{Lookup, LookupValue, SelectQuery};
 use eddyline_types::{Epoch, Error, ErrorKind, JobId, ObjectId, Result, SqlState};
 use futures::StreamExt;
+use std::collections::BTreeSet;
 
 /// Runs a SELECT.
 pub(crate) async fn select(session: &mut Session, select: &SelectQuery, parameters: &[ArrayRef], cancel: &Cancel) -> Result<Outcome> {
@@ -39,10 +42,16 @@ async fn profiled(
     cancel: &Cancel,
     profile: Option<&Profile>,
 ) -> Result<Outcome> {
-    if let Some(locking) = &select.locking {
-        Box::pin(dml::lock_rows(session, locking, &select.reads, parameters, cancel)).await?;
-    }
-    let point = pin(session, &select.reads, cancel).await?;
+    let point = if select.locking.is_empty() {
+        pin(session, &select.reads, cancel).await?
+    } else {
+        let mut held = locks::none(session);
+        let point = Box::pin(locks::selected_rows(session, &select.locking, &select.reads, parameters, &mut held, cancel)).await?;
+        if session.transaction.is_open() {
+            session.transaction.keep(held);
+        }
+        point
+    };
     let epoch = epoch_of(&point, &select.reads);
     let warnings = stale_warnings(&point, &select.reads);
     if let Some(lookup) = select.lookup.as_ref().filter(|lookup| is_readable(&point, lookup.relation)) {
@@ -108,17 +117,40 @@ pub(crate) fn freshness(session: &Session) -> Freshness {
 
 /// Pins a read point for relations (views among them have been expanded): never behind the session's own writes, never silently behind what it has read.
 pub(crate) async fn pin(session: &mut Session, reads: &[ObjectId], cancel: &Cancel) -> Result<ReadPoint> {
-    session.transaction.note_query();
+    pin_at(session, reads, freshness(session), cancel).await
+}
+
+/// The same for rows that are to be changed, whatever the session's freshness is.
+pub(crate) async fn pin_newest(session: &mut Session, reads: &[ObjectId], cancel: &Cancel) -> Result<ReadPoint> {
+    pin_at(session, reads, Freshness::Latest, cancel).await
+}
+
+/// The newest rows and the transaction's own, whatever its snapshot: for checks under a lock.
+pub(crate) fn latest(session: &Session, reads: &[ObjectId]) -> Result<ReadPoint> {
+    let point = session.frontend.serving().pin_in(&StoredView(&session.view), reads, Freshness::Latest)?;
+    Ok(point.with_changes(session.transaction.changes().clone()))
+}
+
+async fn pin_at(session: &mut Session, reads: &[ObjectId], freshness: Freshness, cancel: &Cancel) -> Result<ReadPoint> {
     if session.transaction.is_implicit() && reads_changed_view(session, reads) {
         // The statements of one text see their own changes in views, too: those are computed after a commit only.
-        Box::pin(dml::write_collected(session, cancel)).await?;
+        commit::commit_so_far(session, cancel).await?;
+    }
+    session.transaction.note_query();
+    if isolation::has_snapshot(session) {
+        return Box::pin(isolation::snapshot(session, reads, cancel)).await;
     }
     await_own_writes(session, reads, cancel).await?;
-    let point = session.frontend.serving().pin(reads, freshness(session))?;
+    let point = session.frontend.serving().pin_in(&StoredView(&session.view), reads, freshness)?;
     for id in reads {
         let Some(frontier) = point.frontier(*id) else { continue };
         let job = JobId::from(*id);
         let read = Frontier { collected: point.epoch(*id)?, committed: frontier.committed.max(point.committed(*id)), ..frontier };
+        let is_written_by_sessions =
+            || point.catalog().relations.get(id).is_some_and(|r| r.kind == RelationKind::Table && r.spec.is_none());
+        if read.collected > read.committed && session.transaction.is_open() && is_written_by_sessions() {
+            session.transaction.read_early.insert(*id);
+        }
         let before = session.seen.insert(job, read);
         if before.is_some_and(|b| b.generation != frontier.generation && b.collected > b.committed) {
             return Err(rolled_back());
@@ -129,10 +161,13 @@ pub(crate) async fn pin(session: &mut Session, reads: &[ObjectId], cancel: &Canc
 
 /// Whether a view is read over a table that the block has changed.
 fn reads_changed_view(session: &Session, reads: &[ObjectId]) -> bool {
-    let catalog = session.frontend.catalog();
-    let mut changed = session.transaction.changes().tables();
-    let is_view = |r: &ObjectId| catalog.relations.get(r).is_some_and(|r| r.index.is_none());
-    changed.any(|table| reads.iter().any(|r| *r != table && is_view(r) && depends_on(&catalog, *r, table)))
+    if session.transaction.changes().is_empty() {
+        return false;
+    }
+    let catalog = session.view.stored();
+    let is_view = |r: &ObjectId| catalog.relations.get(r).is_some_and(|r| r.kind == RelationKind::MaterializedView);
+    let views: Vec<ObjectId> = reads.iter().copied().filter(is_view).collect();
+    upstream(&catalog, &views).into_iter().any(|table| session.transaction.changes().of(table).is_some())
 }
 
 /// 40001: what the session has read may be gone.
@@ -152,7 +187,7 @@ async fn await_own_writes(session: &mut Session, reads: &[ObjectId], cancel: &Ca
     for (job, (generation, epoch)) in writes {
         if !catalog.relations.contains_key(&job.into()) {
             session.unseen_writes.remove(&job);
-        } else if reads.iter().any(|r| depends_on(&catalog, *r, job.into())) {
+        } else if upstream(&catalog, reads).contains(&job.into()) {
             let seen = cancel.race(coordinator.wait_collected(job, generation, epoch)).await;
             // A write that was rolled back is told once. It is not this statement that is lost, so running that again would hide it.
             if seen.as_ref().err().is_none_or(|error| error.sqlstate() == SqlState::SERIALIZATION_FAILURE) {
@@ -172,21 +207,15 @@ fn earlier_write(error: Error) -> Error {
     told.with_detail(error.to_string()).with_hint("Run it again.")
 }
 
-/// Whether `from` is `target` or is computed from it.
-fn depends_on(catalog: &Catalog, from: ObjectId, target: ObjectId) -> bool {
-    let mut open = vec![from];
-    let mut seen = std::collections::BTreeSet::new();
+/// Some relations, and all that they are computed from.
+pub(crate) fn upstream(catalog: &Catalog, relations: &[ObjectId]) -> BTreeSet<ObjectId> {
+    let (mut open, mut seen) = (relations.to_vec(), BTreeSet::new());
     while let Some(id) = open.pop() {
-        if id == target {
-            return true;
-        }
-        if seen.insert(id)
-            && let Some(relation) = catalog.relations.get(&id)
-        {
-            open.extend(&relation.depends_on);
+        if seen.insert(id) {
+            open.extend(catalog.relations.get(&id).into_iter().flat_map(|relation| &relation.depends_on));
         }
     }
-    false
+    seen
 }
 
 /// The newest epoch among what is read.

@@ -1,12 +1,10 @@
 //! RECOVER: jobs that were given up run again. Those that have missed nothing go on where they stopped; views that others went on without are built anew.
 
+use crate::ddl::replace;
 use crate::outcome::{Outcome, Tag};
-use crate::run::replace;
 use crate::session::Session;
-use eddyline_protocol::catalog::TEMPORARY;
-use eddyline_protocol::{Catalog, Job, JobStatus, RelationKind};
+use eddyline_protocol::{Catalog, JobStatus, RelationKind};
 use eddyline_serving::Cancel;
-use eddyline_sql::statement::Replace;
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 use std::collections::BTreeSet;
 
@@ -16,7 +14,7 @@ pub(crate) async fn recover(session: &mut Session, cancel: &Cancel) -> Result<Ou
     let coordinator = session.frontend.coordinator().clone();
     cancel.race(coordinator.recover()).await?;
     let mut first = None;
-    for relations in left(&session.frontend.catalog()) {
+    for relations in left(&session.catalog()) {
         cancel.check()?;
         if let Err(error) = build_anew(session, relations, cancel).await {
             first.get_or_insert(error);
@@ -28,9 +26,7 @@ pub(crate) async fn recover(session: &mut Session, cancel: &Cancel) -> Result<Ou
 /// What is quarantined still, with all that reads it. What hangs together is one group, in the order in which it was made.
 pub(crate) fn left(catalog: &Catalog) -> Vec<Vec<ObjectId>> {
     let mut groups: Vec<BTreeSet<ObjectId>> = vec![];
-    // Those that were replaced a moment ago are on their way out.
-    let is_replaced = |job: &Job| catalog.relations.get(&job.id.into()).is_none_or(|r| r.schema_name.starts_with(TEMPORARY));
-    for job in catalog.jobs.values().filter(|job| matches!(job.status, JobStatus::Quarantined { .. }) && !is_replaced(job)) {
+    for job in catalog.jobs.values().filter(|job| matches!(job.status, JobStatus::Quarantined { .. })) {
         let mut group = BTreeSet::from_iter(eddyline_sql::with_readers(catalog, job.id.into()));
         let (apart, together): (Vec<_>, Vec<_>) = groups.into_iter().partition(|other| other.is_disjoint(&group));
         group.extend(together.into_iter().flatten());
@@ -41,7 +37,7 @@ pub(crate) fn left(catalog: &Catalog) -> Vec<Vec<ObjectId>> {
 }
 
 async fn build_anew(session: &mut Session, relations: Vec<ObjectId>, cancel: &Cancel) -> Result<()> {
-    let catalog = session.frontend.catalog();
+    let catalog = session.catalog();
     let all: Vec<_> = relations.iter().filter_map(|id| catalog.relations.get(id)).collect();
     let Some(first) = all.first() else { return Ok(()) };
     // Only what is computed from others: a table that is made anew has lost its rows.
@@ -62,6 +58,5 @@ async fn build_anew(session: &mut Session, relations: Vec<ObjectId>, cancel: &Ca
         return Err(Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, message).with_hint(hint));
     }
     let what = format!("{} \"{}\"", first.kind.name(), first.name);
-    let anew = Replace { statement: None, kind: first.kind, relations };
-    replace::replace(session, &anew, cancel).await.map(drop).map_err(|error| error.context(format_args!("{what} cannot be built anew")))
+    replace::rebuild(session, relations, cancel).await.map(drop).map_err(|error| error.context(format_args!("{what} cannot be built anew")))
 }

@@ -1,7 +1,7 @@
 //! CREATE and ALTER USER.
 
+use crate::ddl;
 use crate::outcome::Outcome;
-use crate::run::ddl::change_catalog;
 use crate::scram::Verifier;
 use crate::session::Session;
 use eddyline_protocol::catalog::CatalogChange;
@@ -16,5 +16,5 @@ pub(crate) async fn set(session: &mut Session, role: &SetRole, cancel: &Cancel) 
         None => None,
     };
     let change = CatalogChange::SetRole { name: role.name.clone(), verifier, replace: role.replace, options: role.options };
-    change_catalog(session, &change, if role.replace { "ALTER ROLE" } else { "CREATE ROLE" }, role.if_not_exists, cancel).await
+    ddl::change_one(session, change, if role.replace { "ALTER ROLE" } else { "CREATE ROLE" }, role.if_not_exists, cancel).await
 }

@@ -1,13 +1,13 @@
-//! SET, SHOW, RESET, EXPLAIN, BEGIN, ROLLBACK, DISCARD: what only concerns the session.
+//! SET, SHOW, RESET, EXPLAIN, DISCARD: what only concerns the session.
 
 use crate::outcome::{Notice, Outcome, Tag};
 use crate::prepared::{json_plan, text_columns};
-use crate::run::dml::no_transaction;
+use crate::run::control;
 use crate::session::Session;
-use crate::{access_mode, temporary};
+use crate::{modes, temporary};
 use arrow::array::{ArrayRef, LargeBinaryArray, RecordBatch, StringArray};
-use eddyline_serving::{Cancel, SessionNumbers};
-use eddyline_sql::statement::Discard;
+use eddyline_serving::Cancel;
+use eddyline_sql::statement::{Discard, TransactionModes};
 use eddyline_types::{Error, Result, SqlState, json};
 use std::sync::Arc;
 
@@ -17,12 +17,13 @@ pub(crate) fn set(session: &mut Session, name: &str, value: Option<&str>, local:
     if let (true, Some(role)) = (name.eq_ignore_ascii_case("role"), value) {
         session.check_role(&session.frontend.catalog(), role)?;
     }
-    if name.eq_ignore_ascii_case(access_mode::VARIABLE) {
+    if name.eq_ignore_ascii_case(modes::READ_ONLY) {
         session.variables.set(name, value.unwrap_or("off"))?;
-        if !session.transaction.is_open() {
-            return Ok(done.with_notices([Notice::warning("25P01", "SET TRANSACTION can only be used in transaction blocks")]));
-        }
-        return session.set_access_mode(session.variables.is_on(name)).map(|()| done);
+        return control::set_modes(session, TransactionModes { read_only: Some(session.variables.is_on(name)), isolation: None });
+    }
+    if name.eq_ignore_ascii_case(modes::ISOLATION) {
+        session.variables.set(name, value.unwrap_or("read committed"))?;
+        return control::set_modes(session, TransactionModes { read_only: None, isolation: Some(session.isolation_in(modes::ISOLATION)) });
     }
     match value {
         None => session.variables.reset(Some(name))?,
@@ -33,6 +34,13 @@ pub(crate) fn set(session: &mut Session, name: &str, value: Option<&str>, local:
         Some(value) => session.variables.set(name, value)?,
     }
     Ok(done)
+}
+
+/// dbt-risingwave's driver sends BEGIN, which RisingWave ignores, and nothing ever commits. Its first statement sets this variable.
+pub(crate) fn opts_out_of_transactions(session: &Session, name: &str) -> bool {
+    let is_first =
+        session.transaction.status() == crate::TransactionStatus::Open && session.transaction.is_unused() && session.view.len() == 0;
+    is_first && name.eq_ignore_ascii_case("rw_implicit_flush") && session.variables.get("application_name") == Some("dbt")
 }
 
 /// RESET name; `None`: ALL.
@@ -103,33 +111,10 @@ pub(crate) fn texts(tag: &'static str, names: &[&str], columns: Vec<Vec<String>>
     Ok(Outcome::batch(Tag::Rows(tag), RecordBatch::try_new(text_columns(names), arrays)?))
 }
 
-/// BEGIN.
-pub(crate) fn begin(session: &mut Session, read_only: Option<bool>) -> Result<Outcome> {
-    let done = Outcome::done(Tag::Plain("BEGIN".into()));
-    if let Some(read_only) = read_only {
-        session.set_access_mode(read_only)?;
-    }
-    if session.transaction.begin(session.is_read_only()) {
-        session.variables.begin();
-        return Ok(done);
-    }
-    Ok(done.with_notices([Notice::warning("25001", "there is already a transaction in progress")]))
-}
-
-/// ROLLBACK: forgets what the block has collected.
-pub(crate) fn rollback(session: &mut Session) -> Result<Outcome> {
-    let open = session.transaction.is_open();
-    session.transaction.end();
-    session.variables.end(false);
-    session.cursors.retain(|_, cursor| cursor.is_held());
-    let done = Outcome::done(Tag::Plain("ROLLBACK".into()));
-    Ok(if open { done } else { done.with_notices([no_transaction()]) })
-}
-
 /// DISCARD: after ALL the session is as new.
 pub(crate) async fn discard(session: &mut Session, what: Discard, cancel: &Cancel) -> Result<Outcome> {
     if what == Discard::All {
-        if session.transaction.is_open() {
+        if session.transaction.is_open() && !session.transaction.is_implicit() {
             return Err(Error::user(SqlState::ACTIVE_TRANSACTION, "DISCARD ALL cannot run inside a transaction block"));
         }
         session.variables.reset(None)?;
@@ -137,13 +122,14 @@ pub(crate) async fn discard(session: &mut Session, what: Discard, cancel: &Cance
         session.wire_statements.drop_all();
         session.cursors.clear();
         session.feeds.clear();
+        session.control.reset();
     }
     if what != Discard::Temporary {
-        session.numbers = Arc::new(SessionNumbers::new(session.frontend.blocks().clone()));
+        session.numbers = Session::new_numbers(&session.frontend, &session.view);
     }
     if what != Discard::Sequences {
         let coordinator = session.frontend.coordinator().clone();
-        cancel.race(temporary::drop_schema(coordinator.as_ref(), &session.temporary)).await?;
+        cancel.race(temporary::drop_schema(coordinator.as_ref(), &session.stored_temporary())).await?;
     }
     let tag = match what {
         Discard::All => "DISCARD ALL",

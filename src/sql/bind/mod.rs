@@ -4,10 +4,10 @@
 //!
 //! [`query`] and [`expr`] bind queries and expressions for all statements. [`dml`], [`ddl`] and [`utility`] hold the statements themselves.
 
-mod ddl;
+pub(crate) mod ddl;
 mod declared;
 mod dml;
-mod expr;
+pub(crate) mod expr;
 mod names;
 mod output;
 mod query;
@@ -15,17 +15,18 @@ mod rights;
 mod types;
 mod utility;
 
+pub use ddl::index::plan_index;
 pub use ddl::replace::{with_readers, without};
 pub use ddl::secrets::without_secrets;
 pub(crate) use dml::parse_expr as parse_stored_expr;
-pub(crate) use expr::{pack, unpack};
+pub(crate) use expr::{check_collation, pack, unpack};
 pub(crate) use output::shown;
 pub(crate) use query::{Planned, plans};
 
 use crate::parse::{CreateTree, Positions, Tree, on_big_stack};
 use crate::statement::{BindContext, Bound, Parsed};
 use arrow::datatypes::DataType;
-use ddl::{create, drop, objects, steps, temporary};
+use ddl::{create, create_as, drop, objects, temporary};
 use dml::{copy, rows};
 use eddyline_protocol::RelationKind;
 use eddyline_types::Result;
@@ -51,6 +52,8 @@ pub(crate) struct Binder<'a> {
     pub(crate) reads: RefCell<BTreeSet<eddyline_types::ObjectId>>,
     /// The table whose hidden columns are visible: the one that FOR UPDATE locks.
     bare: std::cell::Cell<Option<eddyline_types::ObjectId>>,
+    /// Queries with FOR UPDATE. Their rows are bound when the parameter types are final.
+    locking: RefCell<Vec<sqlparser::ast::Query>>,
     /// The view whose query this is: it knows tables as they were when it was created.
     viewing: Option<eddyline_types::ObjectId>,
     /// Views that are being expanded, to a limit.
@@ -68,10 +71,16 @@ impl<'a> Binder<'a> {
             for_view,
             reads: RefCell::default(),
             bare: std::cell::Cell::default(),
+            locking: RefCell::default(),
             viewing: None,
             expanding: 0,
             zone: context.settings.get("timezone").and_then(|setting| eddyline_types::time_zone::label(setting)),
         }
+    }
+
+    /// Binds with another catalog: the one after some steps of this statement.
+    fn in_catalog<'b>(&'b self, catalog: &'b eddyline_protocol::Catalog) -> Binder<'b> {
+        Binder::new(self.parsed, &BindContext { catalog, ..self.context }, &self.types, false)
     }
 
     fn positions(&self) -> &Arc<Positions> {
@@ -81,7 +90,8 @@ impl<'a> Binder<'a> {
     fn bind_create(&self, tree: &CreateTree) -> Result<Bound> {
         match tree.kind {
             _ if tree.temporary => temporary::bind_table(self, tree),
-            RelationKind::Table if tree.query.is_some() => steps::create_as(self, tree),
+            RelationKind::Table if tree.query.is_some() => create_as::bind(self, tree),
+            _ if !tree.likes.is_empty() => ddl::like::bind(self, tree),
             _ => create::bind_relation(self, tree),
         }
     }
@@ -95,6 +105,7 @@ impl<'a> Binder<'a> {
     fn bind_tree(&self) -> Result<Bound> {
         match &self.parsed.tree {
             Tree::Create(tree) => self.bind_create(tree),
+            Tree::CreateView(tree) if tree.temporary => temporary::bind_view(self, tree),
             Tree::CreateView(tree) => create::bind_view(self, tree),
             Tree::Drop { kind, if_exists, names, cascade } => drop::bind_drop(self, *kind, *if_exists, names, *cascade),
             Tree::Show(tree) => show::bind_show(self, tree),
@@ -106,10 +117,8 @@ impl<'a> Binder<'a> {
             Tree::VerifyStore => Ok(Bound::VerifyStore),
             Tree::Compact => Ok(Bound::Compact),
             Tree::Verify { view } => verify::bind_verify(self, view),
-            Tree::AccessMode { variable, read_only } => {
-                Ok(Bound::SetVariable { name: (*variable).to_owned(), value: Some(read_only.to_string()), local: false })
-            }
-            Tree::Begin { read_only } => Ok(Bound::Begin { read_only: *read_only }),
+            Tree::Transaction(tree) => session::bind_transaction(self, tree),
+            Tree::Database(tree) => ddl::databases::bind(self, tree),
             Tree::Explain { inner, analyze: false, json } => crate::stream::explain::bind_explain(inner, &self.context, *json),
             Tree::Explain { inner, analyze: true, .. } => analyze::bind_analyze(inner, &self.context),
             Tree::ExplainJob { name } => analyze::bind_analyze_job(self, name),

@@ -92,7 +92,8 @@ impl Binder<'_> {
         self.allow(Right::Usage, &Object::Schema(relation.schema_name.clone()))?;
         self.allow(Right::Select, &Object::Relation(relation.id))?;
         self.reads.borrow_mut().insert(relation.id);
-        if self.for_view && relation.is_temporary() {
+        let is_temporary_view = matches!(&self.parsed.tree, crate::parse::Tree::CreateView(view) if view.temporary);
+        if self.for_view && relation.is_temporary() && !is_temporary_view {
             return Err(Error::unsupported("views and sinks must not use temporary tables"));
         }
         match relation.kind {

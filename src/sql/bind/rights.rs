@@ -8,7 +8,7 @@ use crate::bind::ddl::functions;
 use crate::bind::ddl::roles::role_name;
 use crate::bind::query::plans;
 use crate::parse::{Objects, RightsTree};
-use crate::statement::{Bound, Dml, DmlKind};
+use crate::statement::{Bound, CreateRelation, Ddl, DdlStep, Dml, DmlKind, Locking, NEW_RELATION};
 use datafusion::common::ScalarValue;
 use datafusion::logical_expr::{Expr, LogicalPlan, lit};
 use eddyline_protocol::RelationKind;
@@ -94,22 +94,13 @@ pub(super) fn check(binder: &Binder<'_>, bound: &Bound) -> Result<()> {
         return Ok(());
     }
     match bound {
-        Bound::CreateRelation(create) => {
-            // Whether it may be put there was asked when its place was looked up.
-            if let Some(subscription) = create.relation.subscription.as_ref().filter(|_| !create.exists) {
-                binder.allow(Right::Select, &Object::Relation(subscription.of))?;
-            }
-            let of_table = create.relation.index.as_ref().map(|index| index.table);
-            let of_column = create.relation.sequence.as_ref().and_then(|s| s.owner.as_ref()).map(|(table, _)| *table);
-            of_table.or(of_column).filter(|_| !create.exists).map_or(Ok(()), |table| binder.own_relation(table))
+        Bound::CreateRelation(create) => check_create(binder, create),
+        Bound::Ddl(ddl) => ddl.steps.iter().try_for_each(|step| check_step(binder, step, ddl)),
+        Bound::DropDatabase { name, .. } => {
+            binder.context.catalog.databases.get(name).map_or(Ok(()), |database| check_member(binder, &database.owner))
         }
-        Bound::CreateSchema { name, .. } if name == binder.context.temporary => binder.allow(Right::Temporary, &Object::Database),
-        Bound::CreateSchema { .. } | Bound::SetSecret { replace: false, .. } => binder.allow(Right::Create, &Object::Database),
+        Bound::SetSecret { replace: false, .. } => binder.allow(Right::Create, &Object::Database),
         Bound::SetSecret { name, .. } => own_if_there(binder, Object::Secret(name.clone())),
-        Bound::DropSchema { name, .. } => binder.own(&Object::Schema(name.clone())),
-        Bound::ChangeCatalog { change, .. } => check_change(binder, change),
-        Bound::Replace(replace) => replace.relations.first().map_or(Ok(()), |old| binder.own_relation(*old)),
-        Bound::AlterTable(alter) => check_change(binder, &alter.change),
         Bound::RefreshSchema(relation) => binder.own_relation(relation.id),
         Bound::SetRole(role) => {
             let only_password = RoleOptions { keeps_password: role.options.keeps_password, ..RoleOptions::default() };
@@ -119,11 +110,12 @@ pub(super) fn check(binder: &Binder<'_>, bound: &Bound) -> Result<()> {
         Bound::CreateToken(token) if token.user == binder.context.user => Ok(()),
         Bound::CreateToken(_) => only_superusers("create tokens of others"),
         Bound::Dml(dml) => check_dml(binder, dml),
-        Bound::Compound(compound) => compound.modifications().try_for_each(|dml| check_dml(binder, dml)),
-        Bound::CopyIn(copy) | Bound::InsertRows { into: copy, .. } => binder.allow(Right::Insert, &Object::Relation(copy.relation)),
-        Bound::Query(query) | Bound::Declare { query, .. } => {
-            query.locking.as_ref().map_or(Ok(()), |rows| binder.allow(Right::Update, &Object::Relation(rows.relation)))
+        Bound::Compound(compound) => {
+            check_locking(binder, &compound.locking)?;
+            compound.modifications().try_for_each(|dml| check_dml(binder, dml))
         }
+        Bound::CopyIn(copy) | Bound::InsertRows { into: copy, .. } => binder.allow(Right::Insert, &Object::Relation(copy.relation)),
+        Bound::Query(query) | Bound::Declare { query, .. } => check_locking(binder, &query.locking),
         Bound::CancelJobs(jobs) => jobs.iter().try_for_each(|job| own_if_there(binder, Object::Relation(*job))),
         Bound::Follow(follow) => binder.allow(Right::Select, &Object::Relation(follow.relation)),
         Bound::BackUp { .. } | Bound::DropBackup { .. } => only_superusers("make or drop backups"),
@@ -132,29 +124,56 @@ pub(super) fn check(binder: &Binder<'_>, bound: &Bound) -> Result<()> {
         Bound::Capture(_) => Ok(()),
         Bound::Recover => only_superusers("let jobs of all users go on"),
         // The relations were checked when their names were looked up.
-        Bound::Drop(_) | Bound::CopyOut { .. } | Bound::Analyze { .. } | Bound::Explain { .. } => Ok(()),
+        Bound::Transaction(_) | Bound::CopyOut { .. } | Bound::Analyze { .. } | Bound::Explain { .. } => Ok(()),
         // These end in statements of their own, which are checked.
-        Bound::FindColumns { .. }
-        | Bound::InSteps { .. }
-        | Bound::Replay { .. }
-        | Bound::ExplainExecute { .. }
-        | Bound::Prepare { .. }
-        | Bound::Execute { .. } => Ok(()),
+        Bound::FindColumns { .. } | Bound::Replay { .. } | Bound::ExplainExecute { .. } | Bound::Prepare { .. } | Bound::Execute { .. } => {
+            Ok(())
+        }
         // What concerns nobody but the session.
         Bound::SetVariable { .. }
         | Bound::ShowVariable { .. }
         | Bound::ResetVariable { .. }
         | Bound::Flush
         | Bound::Wait
-        | Bound::Begin { .. }
-        | Bound::Savepoint { .. }
-        | Bound::Commit
-        | Bound::Rollback
         | Bound::Deallocate { .. }
         | Bound::Fetch { .. }
         | Bound::Close { .. }
         | Bound::Discard(_)
         | Bound::Nothing { .. } => Ok(()),
+    }
+}
+
+fn check_locking(binder: &Binder<'_>, locking: &[Locking]) -> Result<()> {
+    locking.iter().try_for_each(|rows| binder.allow(Right::Update, &Object::Relation(rows.relation)))
+}
+
+/// Whether it may be put there was asked when its place was looked up.
+fn check_create(binder: &Binder<'_>, create: &CreateRelation) -> Result<()> {
+    if create.exists {
+        return Ok(());
+    }
+    create.relation.subscription.iter().try_for_each(|subscription| binder.allow(Right::Select, &Object::Relation(subscription.of)))?;
+    let table = create.relation.index.as_ref().map(|index| index.table).or(create.relation.owning_table());
+    table.map_or(Ok(()), |table| binder.own_relation(table))
+}
+
+fn check_step(binder: &Binder<'_>, step: &DdlStep, ddl: &Ddl) -> Result<()> {
+    let is_new =
+        |schema: &String| ddl.steps.iter().any(|step| matches!(step, DdlStep::Change(CatalogChange::CreateSchema(new)) if new == schema));
+    match step {
+        DdlStep::Create(create) => check_create(binder, create),
+        DdlStep::CreateIndex(index) => index.depends_on.iter().try_for_each(|table| own_if_there(binder, Object::Relation(*table))),
+        DdlStep::Change(CatalogChange::SetOwner { object: Object::Schema(schema), owner }) if is_new(schema) => check_member(binder, owner),
+        DdlStep::Change(change) => check_change(binder, change),
+        DdlStep::Clear(dml) => check_dml(binder, dml),
+        DdlStep::Replace(replace) => replace.relations.first().map_or(Ok(()), |old| binder.own_relation(*old)),
+        // Their relations were checked when they were looked up, or with the step that they serve.
+        DdlStep::Lock(_)
+        | DdlStep::Drop { .. }
+        | DdlStep::Load(_)
+        | DdlStep::Fill(_)
+        | DdlStep::Validate { .. }
+        | DdlStep::DropAtCommit => Ok(()),
     }
 }
 
@@ -165,6 +184,17 @@ fn own_if_there(binder: &Binder<'_>, object: Object) -> Result<()> {
 
 fn check_change(binder: &Binder<'_>, change: &CatalogChange) -> Result<()> {
     match change {
+        CatalogChange::CreateSchema(name) if name == binder.context.temporary => binder.allow(Right::Temporary, &Object::Database),
+        CatalogChange::Comment { relation: NEW_RELATION, .. } => Ok(()),
+        CatalogChange::CreateDatabase { .. } => only_superusers("create databases"),
+        CatalogChange::Batch(_)
+        | CatalogChange::Publish(_)
+        | CatalogChange::Drop(_)
+        | CatalogChange::Expect { .. }
+        | CatalogChange::Supersede { .. }
+        | CatalogChange::Discard { .. }
+        | CatalogChange::DropDatabase(_)
+        | CatalogChange::Notify(_) => Err(Error::internal("no statement is bound to this change")),
         CatalogChange::CreateSchema(_) | CatalogChange::CreateConnection(..) => binder.allow(Right::Create, &Object::Database),
         CatalogChange::DropSchema(name) => own_if_there(binder, Object::Schema(name.clone())),
         CatalogChange::SetSecret(name, ..) | CatalogChange::DropSecret(name) => own_if_there(binder, Object::Secret(name.clone())),
@@ -204,6 +234,7 @@ fn check_member(binder: &Binder<'_>, role: &str) -> Result<()> {
 }
 
 fn check_dml(binder: &Binder<'_>, dml: &Dml) -> Result<()> {
+    check_locking(binder, &dml.locking)?;
     let table = Object::Relation(dml.relation);
     let right = match dml.kind {
         DmlKind::Insert => Right::Insert,
@@ -222,7 +253,7 @@ fn check_dml(binder: &Binder<'_>, dml: &Dml) -> Result<()> {
 
 /// GRANT, REVOKE, ALTER .. OWNER TO.
 pub(super) fn bind_rights(binder: &Binder<'_>, tree: &RightsTree) -> Result<Bound> {
-    let change = |change, tag| Ok(Bound::ChangeCatalog { change: Box::new(change), tag, lenient: false });
+    let change = |change, tag| Ok(Ddl::of_change(tag, change, false).into());
     let tag = |is_given| if is_given { "GRANT" } else { "REVOKE" };
     let role = |name: &String| role_name(binder, name);
     match tree {
@@ -299,7 +330,7 @@ fn objects(binder: &Binder<'_>, named: &Objects) -> Result<Vec<Object>> {
         Objects::Schemas(names) => names.iter().map(|name| there(Object::Schema(name.clone()))).collect(),
         Objects::Secrets(names) => names.iter().map(|name| there(Object::Secret(name.clone()))).collect(),
         Objects::Connections(names) => names.iter().map(|name| there(Object::Connection(name.clone()))).collect(),
-        Objects::Databases(names) => match names.iter().find(|name| *name != binder.context.database) {
+        Objects::Databases(names) => match names.iter().find(|name| !catalog.has_database(name)) {
             Some(other) => Err(Error::user(SqlState::INVALID_CATALOG_NAME, format!("database \"{other}\" does not exist"))),
             None => Ok(vec![Object::Database]),
         },

@@ -1,8 +1,12 @@
-//! ALTER TABLE: columns that come, go, and are said to be otherwise.
+//! ALTER TABLE: columns and constraints.
 
 use super::Cursor;
+use super::constraints::{self, ConstraintTree};
 use super::create::{ColumnTree, Named, expression, named, parse_column};
+use super::sequences::{Numbered, parse_identity};
 use eddyline_protocol::RelationKind;
+use eddyline_protocol::catalog::Identity;
+use eddyline_protocol::constraint::Deferral;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, ObjectName};
 use sqlparser::tokenizer::Token;
@@ -17,11 +21,12 @@ pub(crate) struct AlterTree {
     pub actions: Vec<AlterAction>,
 }
 
-/// What is done to one column.
+/// What is done to one column or constraint.
 #[derive(Clone, Debug)]
 pub(crate) enum AlterAction {
     Add {
         column: Box<ColumnTree>,
+        constraints: Vec<ConstraintTree>,
         if_not_exists: bool,
     },
     Drop {
@@ -46,6 +51,33 @@ pub(crate) enum AlterAction {
     Type {
         column: Named,
         data_type: ast::DataType,
+        using: Option<Box<ast::Expr>>,
+    },
+    AddIdentity {
+        column: Named,
+        numbered: Box<Numbered>,
+    },
+    /// SET GENERATED; `None`: DROP IDENTITY.
+    SetIdentity {
+        column: Named,
+        identity: Option<Identity>,
+        if_exists: bool,
+    },
+    AddConstraint(ConstraintTree),
+    DropConstraint {
+        name: String,
+        if_exists: bool,
+        cascade: bool,
+    },
+    RenameConstraint {
+        name: String,
+        new: String,
+    },
+    ValidateConstraint(String),
+    /// ALTER CONSTRAINT.
+    Defer {
+        name: String,
+        deferral: Deferral,
     },
 }
 
@@ -55,7 +87,7 @@ pub(super) fn parse_alter(c: &mut Cursor<'_>) -> Result<Option<AlterTree>> {
     let Some((_, kind)) = kinds.into_iter().find(|(word, _)| c.at_words(&["alter", word])) else { return Ok(None) };
     let mut ahead = c.clone();
     let (name, if_exists) = target(&mut ahead)?;
-    if !["add", "drop", "rename", "alter"].iter().any(|word| ahead.at_words(&[word])) {
+    if !["add", "drop", "rename", "alter", "validate"].iter().any(|word| ahead.at_words(&[word])) {
         return Ok(None);
     }
     target(c)?;
@@ -75,47 +107,40 @@ fn target(c: &mut Cursor<'_>) -> Result<(ObjectName, bool)> {
     Ok((c.object_name()?, if_exists))
 }
 
+fn is_cascading(c: &mut Cursor<'_>) -> bool {
+    !c.eat_words(&["restrict"]) && c.eat_words(&["cascade"])
+}
+
 fn action(c: &mut Cursor<'_>) -> Result<AlterAction> {
     if c.eat_words(&["add"]) {
-        if !c.eat_words(&["column"]) {
-            for (word, what) in [
-                ("constraint", "CONSTRAINT"),
-                ("primary", "PRIMARY KEY"),
-                ("unique", "UNIQUE"),
-                ("foreign", "FOREIGN KEY"),
-                ("check", "CHECK"),
-            ] {
-                if c.at_words(&[word]) {
-                    return Err(c.refuse(&format!("ALTER TABLE ... ADD {what}")));
-                }
-            }
+        if !c.eat_words(&["column"]) && constraints::is_at_constraint(c) {
+            return constraints::parse_of_table(c).map(AlterAction::AddConstraint);
         }
-        let if_not_exists = c.if_not_exists();
-        let mut primary_key = Vec::new();
-        let column = Box::new(parse_column(c, &mut primary_key)?);
-        if let Some(key) = primary_key.first() {
-            return Err(Error::unsupported("a primary key cannot be added to a table")
-                .with_hint("Create a table with this key, and INSERT INTO ... SELECT.")
-                .with_position(key.position));
-        }
-        return Ok(AlterAction::Add { column, if_not_exists });
+        let (if_not_exists, mut constraints) = (c.if_not_exists(), Vec::new());
+        return Ok(AlterAction::Add { column: Box::new(parse_column(c, &mut constraints)?), constraints, if_not_exists });
+    }
+    if c.eat_words(&["drop", "constraint"]) {
+        let if_exists = c.eat_words(&["if", "exists"]);
+        return Ok(AlterAction::DropConstraint { name: c.identifier()?, if_exists, cascade: is_cascading(c) });
     }
     if c.eat_words(&["drop"]) {
-        if !c.eat_words(&["column"]) && c.at_words(&["constraint"]) {
-            return Err(c.refuse("ALTER TABLE ... DROP CONSTRAINT"));
-        }
+        c.eat_words(&["column"]);
         let if_exists = c.eat_words(&["if", "exists"]);
-        let column = named(c)?;
-        let cascade = c.eat_words(&["cascade"]);
-        if !cascade {
-            c.eat_words(&["restrict"]);
-        }
-        return Ok(AlterAction::Drop { column, if_exists, cascade });
+        return Ok(AlterAction::Drop { column: named(c)?, if_exists, cascade: is_cascading(c) });
+    }
+    if c.eat_words(&["validate", "constraint"]) {
+        return c.identifier().map(AlterAction::ValidateConstraint);
+    }
+    if c.eat_words(&["alter", "constraint"]) {
+        return Ok(AlterAction::Defer { name: c.identifier()?, deferral: constraints::deferral(c)? });
+    }
+    if c.eat_words(&["rename", "constraint"]) {
+        let name = c.identifier()?;
+        c.expect_words(&["to"])?;
+        return Ok(AlterAction::RenameConstraint { name, new: c.identifier()? });
     }
     if c.eat_words(&["rename"]) {
-        if !c.eat_words(&["column"]) && c.at_words(&["constraint"]) {
-            return Err(c.refuse("ALTER TABLE ... RENAME CONSTRAINT"));
-        }
+        c.eat_words(&["column"]);
         let column = named(c)?;
         c.expect_words(&["to"])?;
         return Ok(AlterAction::Rename { column, new: named(c)? });
@@ -123,6 +148,22 @@ fn action(c: &mut Cursor<'_>) -> Result<AlterAction> {
     c.expect_words(&["alter"])?;
     c.eat_words(&["column"]);
     let column = named(c)?;
+    column_action(c, column)
+}
+
+/// What follows `ALTER COLUMN name`.
+fn column_action(c: &mut Cursor<'_>, column: Named) -> Result<AlterAction> {
+    if c.eat_words(&["add"]) {
+        return Ok(AlterAction::AddIdentity { column, numbered: Box::new(parse_identity(c)?.ok_or_else(|| c.syntax_error())?) });
+    }
+    let identities = [
+        (&["drop", "identity"][..], None),
+        (&["set", "generated", "always"], Some(Identity::Always)),
+        (&["set", "generated", "by", "default"], Some(Identity::ByDefault)),
+    ];
+    if let Some((_, identity)) = identities.into_iter().find(|(words, _)| c.eat_words(words)) {
+        return Ok(AlterAction::SetIdentity { column, identity, if_exists: identity.is_none() && c.eat_words(&["if", "exists"]) });
+    }
     if c.eat_words(&["set", "default"]) {
         return Ok(AlterAction::Default { column, default: Some(Box::new(expression(c)?)) });
     }
@@ -136,10 +177,9 @@ fn action(c: &mut Cursor<'_>) -> Result<AlterAction> {
     }
     if c.eat_words(&["set", "data", "type"]) || c.eat_words(&["type"]) {
         let data_type = c.sqlparser_element(|p| p.parse_data_type())?;
-        if c.at_words(&["using"]) {
-            return Err(c.refuse("ALTER TABLE ... ALTER COLUMN ... TYPE ... USING"));
-        }
-        return Ok(AlterAction::Type { column, data_type });
+        constraints::skip_collation(c)?;
+        let using = if c.eat_words(&["using"]) { Some(Box::new(expression(c)?)) } else { None };
+        return Ok(AlterAction::Type { column, data_type, using });
     }
     if c.peek().is_none() {
         return Err(Error::user(SqlState::SYNTAX_ERROR, "syntax error at end of input"));

@@ -1,10 +1,12 @@
-//! CREATE SOURCE, TABLE, SINK, VIEW and MATERIALIZED VIEW; DROP of relations; COPY.
+//! CREATE SOURCE, TABLE, SINK, VIEW and MATERIALIZED VIEW; DROP of relations.
 
+use super::constraints::{self, ConstraintKind, ConstraintTree};
 use super::sequences::{self, Numbered, SequenceOptions};
 use super::{Cursor, FeedTree, Tree, check_depth};
-use crate::statement::{CopyOptions, FeedTo};
+use crate::statement::CopyOptions;
 use eddyline_protocol::RelationKind;
 use eddyline_protocol::catalog::secret_reference;
+use eddyline_protocol::constraint::OnDuplicate;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, ObjectName};
 use sqlparser::tokenizer::{Token, TokenWithSpan};
@@ -19,11 +21,21 @@ pub(crate) struct CreateTree {
     pub kind: RelationKind,
     /// CREATE TEMPORARY TABLE.
     pub temporary: bool,
+    /// ON COMMIT DROP.
+    pub is_dropped_at_commit: bool,
     pub if_not_exists: bool,
     pub name: ObjectName,
     pub columns: Vec<ColumnTree>,
     /// Column names of PRIMARY KEY, wherever it stood.
     pub primary_key: Vec<Named>,
+    pub key_name: Option<String>,
+    /// The others, wherever they stood.
+    pub constraints: Vec<ConstraintTree>,
+    pub likes: Vec<LikeTree>,
+    /// ON CONFLICT.
+    pub on_duplicate: Option<OnDuplicate>,
+    /// `AS query WITH NO DATA`.
+    pub has_no_data: bool,
     pub append_only: bool,
     /// `WATERMARK FOR column AS expr`.
     pub watermark: Option<(Named, ast::Expr)>,
@@ -49,6 +61,16 @@ pub(crate) struct CreateTree {
     pub without_columns: Option<(String, String)>,
 }
 
+/// `LIKE table [INCLUDING ..]` among the columns.
+#[derive(Clone, Debug)]
+pub(crate) struct LikeTree {
+    pub table: ObjectName,
+    /// How many declared columns come before it.
+    pub after: usize,
+    /// `defaults`, `indexes` and so on.
+    pub including: Vec<&'static str>,
+}
+
 /// A name with its position in the text.
 #[derive(Clone, Debug)]
 pub(crate) struct Named {
@@ -72,6 +94,7 @@ pub(crate) struct ColumnTree {
 #[derive(Clone, Debug)]
 pub(crate) struct CreateViewTree {
     pub materialized: bool,
+    pub temporary: bool,
     pub or_replace: bool,
     pub if_not_exists: bool,
     pub name: ObjectName,
@@ -109,8 +132,11 @@ pub(crate) fn parse_create(c: &mut Cursor<'_>) -> Result<Option<Tree>> {
     let or_replace = c.at_words(&["create", "or", "replace"]);
     let after: &[&str] = if or_replace { &["create", "or", "replace"] } else { &["create"] };
     if let Some(words) = TEMPORARY.iter().find(|words| c.at_words(&[after, words].concat())) {
+        if c.eat_words(&[after, words, &["view"]].concat()) {
+            return Ok(Some(Tree::CreateView(Box::new(CreateViewTree { or_replace, temporary: true, ..parse_view(c, false)? }))));
+        }
         if or_replace || !c.at_words(&[after, words, &["table"]].concat()) {
-            return Err(c.refuse("CREATE TEMPORARY of anything but a table"));
+            return Err(c.refuse("CREATE TEMPORARY of anything but a table or a view"));
         }
         c.eat_words(&[after, words, &["table"]].concat());
         return Ok(Some(Tree::Create(Box::new(parse_relation(c, RelationKind::Table, true)?))));
@@ -120,6 +146,10 @@ pub(crate) fn parse_create(c: &mut Cursor<'_>) -> Result<Option<Tree>> {
         if at(c, words) {
             return Err(c.refuse(name));
         }
+    }
+    // Its rows are as durable as any: UNLOGGED only permits their loss.
+    if c.eat_words(&["create", "unlogged", "table"]) {
+        return Ok(Some(Tree::Create(Box::new(parse_relation(c, RelationKind::Table, false)?))));
     }
     let kind = [("source", RelationKind::Source), ("table", RelationKind::Table), ("sink", RelationKind::Sink)];
     if let Some((word, kind)) = kind.into_iter().find(|(word, _)| at(c, &[word])) {
@@ -151,8 +181,13 @@ fn parse_view(c: &mut Cursor<'_>, materialized: bool) -> Result<CreateViewTree> 
             .with_hint("Put it on the materialized view or sink that reads this one."));
     }
     let emits_on_close = parse_emit(c);
+    // A materialized view is always populated; pg_dump writes this and a REFRESH.
+    if materialized {
+        has_no_data(c);
+    }
     Ok(CreateViewTree {
         materialized,
+        temporary: false,
         or_replace: false,
         if_not_exists,
         name,
@@ -163,6 +198,23 @@ fn parse_view(c: &mut Cursor<'_>, materialized: bool) -> Result<CreateViewTree> 
         zone,
         options_at,
     })
+}
+
+fn has_no_data(c: &mut Cursor<'_>) -> bool {
+    !c.eat_words(&["with", "data"]) && c.eat_words(&["with", "no", "data"])
+}
+
+/// What follows ON CONFLICT in CREATE TABLE.
+fn on_duplicate(c: &mut Cursor<'_>) -> Result<OnDuplicate> {
+    let policies = [
+        (&["do", "nothing"][..], OnDuplicate::Ignore),
+        (&["ignore"], OnDuplicate::Ignore),
+        (&["do", "update", "full"], OnDuplicate::Overwrite),
+        (&["overwrite"], OnDuplicate::Overwrite),
+        (&["do", "update", "if", "not", "null"], OnDuplicate::UpdateIfNotNull),
+        (&["error"], OnDuplicate::Error),
+    ];
+    policies.into_iter().find(|(words, _)| c.eat_words(words)).map(|(_, policy)| policy).ok_or_else(|| c.syntax_error())
 }
 
 const EMIT_ON_CLOSE: [&str; 4] = ["emit", "on", "window", "close"];
@@ -209,10 +261,16 @@ fn parse_relation(c: &mut Cursor<'_>, kind: RelationKind, temporary: bool) -> Re
     let mut tree = CreateTree {
         kind,
         temporary,
+        is_dropped_at_commit: false,
         if_not_exists,
         name,
         columns: Vec::new(),
         primary_key: Vec::new(),
+        key_name: None,
+        constraints: Vec::new(),
+        likes: Vec::new(),
+        on_duplicate: None,
+        has_no_data: false,
         append_only: false,
         watermark: None,
         time_options: BTreeMap::new(),
@@ -237,16 +295,22 @@ fn parse_relation(c: &mut Cursor<'_>, kind: RelationKind, temporary: bool) -> Re
     }
     // A watermark's days are those of a time zone, which its definition must name.
     tree.options_at = tree.watermark.as_ref().map(|_| c.byte().min(c.byte_range().1) - c.byte_range().0);
-    let has_no_columns = tree.columns.is_empty();
+    let has_no_columns = tree.columns.is_empty() && tree.likes.is_empty();
     let others = if tree.primary_key.is_empty() && tree.watermark.is_none() { "" } else { ", " };
     loop {
         if c.eat_words(&["append", "only"]) && kind == RelationKind::Table {
             tree.append_only = true;
         } else if temporary && c.eat_words(&["on", "commit", "preserve", "rows"]) {
+        } else if temporary && c.eat_words(&["on", "commit", "drop"]) {
+            tree.is_dropped_at_commit = true;
         } else if temporary && c.at_words(&["on", "commit"]) {
-            return Err(c.refuse("ON COMMIT DROP or DELETE ROWS").with_hint("Drop the table at the end; it goes with its session anyway."));
-        } else if c.at_words(&["on", "conflict"]) {
-            return Err(c.refuse("ON CONFLICT").with_hint("A new row replaces an older one with its primary key."));
+            return Err(c.refuse("ON COMMIT DELETE ROWS").with_hint("Use ON COMMIT DROP, or TRUNCATE the table."));
+        } else if kind == RelationKind::Table && c.eat_words(&["on", "conflict"]) {
+            tree.on_duplicate = Some(on_duplicate(c)?);
+        } else if c.at_words(&["with", "version", "column"]) {
+            return Err(c.refuse("WITH VERSION COLUMN").with_hint("Use INSERT ... ON CONFLICT DO UPDATE ... WHERE."));
+        } else if c.at_words(&["inherits"]) || c.at_words(&["partition"]) {
+            return Err(c.refuse("table inheritance or partitioning"));
         } else if kind != RelationKind::Sink && c.eat_words(&["include"]) {
             include(c, &mut tree)?;
         } else if c.eat_words(&["with"]) {
@@ -278,6 +342,7 @@ fn parse_relation(c: &mut Cursor<'_>, kind: RelationKind, temporary: bool) -> Re
         } else if kind == RelationKind::Table && c.at_words(&["as"]) {
             c.eat_words(&["as"]);
             tree.query = Some(parse_query(c)?);
+            tree.has_no_data = has_no_data(c);
         } else {
             let has_schema = ["schema.registry", "schema.location"].iter().any(|name| tree.encode_options.contains_key(*name));
             if has_no_columns && kind != RelationKind::Sink && (has_schema || tree.captured.is_some()) {
@@ -359,34 +424,47 @@ fn parse_columns(c: &mut Cursor<'_>, tree: &mut CreateTree) -> Result<()> {
             continue;
         } else if c.at_words(&["watermark", "for"]) {
             parse_watermark(c, tree)?;
-        } else if c.eat_words(&["primary", "key"]) {
-            if !tree.primary_key.is_empty() {
-                return Err(c.refuse("more than one PRIMARY KEY"));
-            }
-            tree.primary_key = name_list(c)?;
-        } else if c.eat_words(&["constraint"]) {
-            c.identifier()?;
-            continue;
+        } else if constraints::is_at_constraint(c) {
+            tree.constraints.push(constraints::parse_of_table(c)?);
+        } else if c.eat_words(&["like"]) {
+            tree.likes.push(parse_like(c, tree.columns.len())?);
         } else {
-            for (word, what) in
-                [("unique", "UNIQUE"), ("check", "CHECK"), ("foreign", "FOREIGN KEY"), ("exclude", "EXCLUDE"), ("like", "LIKE")]
-            {
-                // These are column names when a type follows.
-                let constraint = c.at_words(&[word]) && c.rest().get(1).is_some_and(|t| t.token == Token::LParen || word == "foreign");
-                if constraint {
-                    return Err(c.refuse(&format!("{what} in CREATE TABLE")));
-                }
-            }
-            let column = parse_column(c, &mut tree.primary_key)?;
+            let column = parse_column(c, &mut tree.constraints)?;
             tree.columns.push(column);
             if tree.columns.len() > super::MAX_COLUMNS {
                 return Err(Error::user(SqlState("54011"), format!("tables can have at most {} columns", super::MAX_COLUMNS)));
             }
         }
+        for key in tree.constraints.extract_if(.., |constraint| matches!(constraint.kind, ConstraintKind::PrimaryKey)) {
+            if !tree.primary_key.is_empty() {
+                let error = Error::user(SqlState::INVALID_TABLE_DEFINITION, "multiple primary keys are not allowed");
+                return Err(error.with_position(key.columns[0].position));
+            }
+            (tree.primary_key, tree.key_name) = (key.columns, key.name);
+        }
         if c.eat(&Token::RParen) {
             return Ok(());
         }
         c.expect(&Token::Comma)?;
+    }
+}
+
+fn parse_like(c: &mut Cursor<'_>, after: usize) -> Result<LikeTree> {
+    const ALL: [&str; 9] =
+        ["comments", "compression", "constraints", "defaults", "generated", "identity", "indexes", "statistics", "storage"];
+    let mut like = LikeTree { table: c.object_name()?, after, including: Vec::new() };
+    loop {
+        let is_included = c.eat_words(&["including"]);
+        if !is_included && !c.eat_words(&["excluding"]) {
+            return Ok(like);
+        }
+        let meant = if c.eat_words(&["all"]) {
+            ALL.to_vec()
+        } else {
+            vec![ALL.into_iter().find(|word| c.eat_words(&[word])).ok_or_else(|| c.syntax_error())?]
+        };
+        like.including.retain(|word| !meant.contains(word));
+        like.including.extend(meant.into_iter().filter(|_| is_included));
     }
 }
 
@@ -404,8 +482,8 @@ fn parse_watermark(c: &mut Cursor<'_>, tree: &mut CreateTree) -> Result<()> {
     Ok(())
 }
 
-/// A column definition; `primary_key`: what has been said of it.
-pub(super) fn parse_column(c: &mut Cursor<'_>, primary_key: &mut Vec<Named>) -> Result<ColumnTree> {
+/// A column definition. Its constraints, but for NOT NULL, are added to the table's.
+pub(super) fn parse_column(c: &mut Cursor<'_>, table: &mut Vec<ConstraintTree>) -> Result<ColumnTree> {
     let position = c.peek().map_or(0, |t| c.positions().of_location(t.span.start));
     let name = Named { name: c.identifier()?, position };
     let data_type = c.sqlparser_element(|p| p.parse_data_type())?;
@@ -414,37 +492,22 @@ pub(super) fn parse_column(c: &mut Cursor<'_>, primary_key: &mut Vec<Named>) -> 
     let data_type = serial.unwrap_or(data_type);
     let mut column = ColumnTree { name, data_type, not_null: false, default: None, generated: None, numbered };
     loop {
-        if let Some(identity) = sequences::parse_identity(c)? {
+        let name = if c.eat_words(&["constraint"]) { Some(c.identifier()?) } else { None };
+        if let Some(constraint) = constraints::parse(c, name, Some(&column.name))? {
+            table.push(constraint);
+        } else if let Some(identity) = sequences::parse_identity(c)? {
             column.numbered = Some(identity);
         } else if c.eat_words(&["not", "null"]) {
             column.not_null = true;
         } else if c.eat_words(&["null"]) {
-        } else if c.eat_words(&["primary", "key"]) {
-            if !primary_key.is_empty() {
-                return Err(
-                    Error::user(SqlState::INVALID_TABLE_DEFINITION, "multiple primary keys are not allowed").with_position(position)
-                );
-            }
-            *primary_key = vec![column.name.clone()];
         } else if c.eat_words(&["default"]) {
             column.default = Some(expression(c)?);
         } else if c.eat_words(&["generated", "always", "as"]) {
-            c.expect(&Token::LParen)?;
-            let mut expr = c.sqlparser_element(|p| p.parse_expr())?;
-            check_depth(&mut expr)?;
-            column.generated = Some(expr);
-            c.expect(&Token::RParen)?;
+            column.generated = Some(constraints::parenthesized(c)?);
             c.eat_words(&["stored"]);
         } else if c.eat_words(&["as"]) {
             column.generated = Some(expression(c)?);
-        } else if c.eat_words(&["constraint"]) {
-            c.identifier()?;
-        } else {
-            for (word, what) in [("unique", "UNIQUE"), ("check", "CHECK"), ("references", "REFERENCES"), ("collate", "COLLATE")] {
-                if c.at_words(&[word]) {
-                    return Err(c.refuse(&format!("{what} in CREATE TABLE")));
-                }
-            }
+        } else if !constraints::skip_collation(c)? {
             return Ok(column);
         }
     }
@@ -552,101 +615,4 @@ pub(crate) fn parse_drop(c: &mut Cursor<'_>) -> Result<Option<Tree>> {
         c.eat_words(&["restrict"]);
     }
     Ok(Some(Tree::Drop { kind, if_exists, names, cascade }))
-}
-
-/// `COPY table (columns) FROM STDIN options`, `COPY table | (query) TO STDOUT options`.
-pub(crate) fn parse_copy(c: &mut Cursor<'_>) -> Result<Tree> {
-    c.next();
-    let source = if c.eat(&Token::LParen) && c.at_words(&["subscribe"]) {
-        let feed = super::feed::parse_subscribe(c, FeedTo::Rows)?;
-        c.expect(&Token::RParen)?;
-        CopySource::Feed(Box::new(feed))
-    } else if c.has_just_passed(&Token::LParen) {
-        let mut query = c.sqlparser(|p| p.parse_query())?;
-        check_depth(query.as_mut())?;
-        c.expect(&Token::RParen)?;
-        CopySource::Query(query)
-    } else {
-        let name = c.object_name()?;
-        let columns = if c.at(&Token::LParen) { name_list(c)? } else { Vec::new() };
-        CopySource::Table { name, columns }
-    };
-    let to = c.eat_words(&["to"]);
-    if !to {
-        c.expect_words(&["from"])?;
-    }
-    if !c.eat_words(&[if to { "stdout" } else { "stdin" }]) {
-        return Err(c.refuse("COPY with a file or program").with_hint("Use COPY ... FROM STDIN or TO STDOUT, or psql's \\copy."));
-    }
-    c.eat_words(&["with"]);
-    let mut raw = BTreeMap::new();
-    let parentheses = c.eat(&Token::LParen);
-    while let Some(word) = c.peek_word() {
-        c.next();
-        if !parentheses && matches!(word.as_str(), "csv" | "binary") {
-            raw.insert("format".to_string(), word);
-            continue;
-        }
-        c.eat_words(&["as"]);
-        let value = match c.peek().map(|t| &t.token) {
-            Some(Token::SingleQuotedString(_) | Token::EscapedStringLiteral(_)) => c.string()?,
-            Some(Token::Word(_)) if word != "header" || c.at_words(&["true"]) || c.at_words(&["false"]) || c.at_words(&["match"]) => {
-                c.identifier()?
-            }
-            Some(Token::Number(n, _)) => {
-                c.next();
-                n.clone()
-            }
-            _ => "true".to_string(),
-        };
-        raw.insert(word, value);
-        c.eat(&Token::Comma);
-    }
-    if parentheses {
-        c.expect(&Token::RParen)?;
-    }
-    Ok(Tree::Copy(Box::new(CopyTree { source, to, options: copy_options(raw, to)? })))
-}
-
-fn copy_options(raw: BTreeMap<String, String>, to: bool) -> Result<CopyOptions> {
-    let (csv, binary) = match raw.get("format").map(|f| f.to_lowercase()).as_deref() {
-        None | Some("text") => (false, false),
-        Some("csv") => (true, false),
-        Some("binary") => (false, true),
-        Some(other) => return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("COPY format \"{other}\" not recognized"))),
-    };
-    if binary && let Some(name) = raw.keys().find(|k| !matches!(k.as_str(), "format" | "freeze" | "encoding")) {
-        return Err(Error::user(SqlState::SYNTAX_ERROR, format!("cannot specify {} in BINARY mode", name.to_uppercase())));
-    }
-    let one = |name: &str, default: char| match raw.get(name) {
-        None => Ok(default),
-        Some(s) => {
-            let mut chars = s.chars();
-            match (chars.next(), chars.next()) {
-                (Some(ch), None) if ch.is_ascii() => Ok(ch),
-                _ => Err(Error::user(SqlState::FEATURE_NOT_SUPPORTED, format!("COPY {name} must be a single one-byte character"))),
-            }
-        }
-    };
-    let quote = one("quote", '"')?;
-    // Rows are never frozen, and need not be.
-    let known = ["format", "delimiter", "null", "quote", "escape", "header", "encoding", "freeze"];
-    if let Some(name) = raw.keys().find(|k| !known.contains(&k.as_str())) {
-        return Err(Error::user(SqlState::SYNTAX_ERROR, format!("option \"{name}\" not recognized")));
-    }
-    let header = raw.get("header").map(|h| h.to_lowercase()).unwrap_or_else(|| "false".into());
-    let header_match = header == "match";
-    if header_match && to {
-        return Err(Error::unsupported("cannot use \"match\" with HEADER in COPY TO"));
-    }
-    Ok(CopyOptions {
-        csv,
-        binary,
-        header: !matches!(header.as_str(), "false" | "off" | "0"),
-        header_match,
-        delimiter: one("delimiter", if csv { ',' } else { '\t' })?,
-        null: raw.get("null").cloned().unwrap_or_else(|| if csv { String::new() } else { "\\N".to_string() }),
-        quote,
-        escape: one("escape", quote)?,
-    })
 }

@@ -1,32 +1,53 @@
 //! CREATE INDEX.
 
-use super::Cursor;
-use super::create::{Named, named};
-use eddyline_types::{Error, Result, SqlState};
-use sqlparser::ast::ObjectName;
+use super::create::{Named, name_list, named, options};
+use super::{Cursor, check_depth, constraints};
+use eddyline_protocol::constraint::Deferral;
+use eddyline_types::{Error, Result};
+use sqlparser::ast::{self, ObjectName};
 use sqlparser::tokenizer::Token;
 
-/// `CREATE INDEX [CONCURRENTLY] [[IF NOT EXISTS] name] ON table [USING btree] (columns) [INCLUDE (columns)]`.
+/// `CREATE [UNIQUE] INDEX [CONCURRENTLY] [[IF NOT EXISTS] name] ON table [USING btree] (keys) [INCLUDE (columns)] [WHERE condition]`.
 #[derive(Clone, Debug)]
 pub(crate) struct IndexTree {
-    pub name: Option<Named>,
+    pub name: Option<String>,
     pub if_not_exists: bool,
     pub table: ObjectName,
-    pub columns: Vec<Named>,
+    pub keys: Vec<IndexKeyTree>,
+    pub included: Vec<Named>,
+    pub predicate: Option<ast::Expr>,
+    pub is_unique: bool,
+    pub are_nulls_equal: bool,
+    /// It stands for a UNIQUE constraint.
+    pub constraint: Option<Deferral>,
+}
+
+/// `column | (expression) [class] [ASC | DESC] [NULLS FIRST | LAST]`.
+#[derive(Clone, Debug)]
+pub(crate) struct IndexKeyTree {
+    pub value: ast::Expr,
+    pub position: u32,
+    pub class: Option<String>,
+    pub is_descending: bool,
+    pub are_nulls_first: bool,
+}
+
+impl IndexKeyTree {
+    pub fn of_column(column: &Named) -> Self {
+        let value = ast::Expr::Identifier(ast::Ident::with_quote('"', &column.name));
+        IndexKeyTree { value, position: column.position, class: None, is_descending: false, are_nulls_first: false }
+    }
 }
 
 /// `None`: another statement.
 pub(super) fn parse_index(c: &mut Cursor<'_>) -> Result<Option<IndexTree>> {
-    if c.at_words(&["create", "unique", "index"]) {
-        let hint = "Only a PRIMARY KEY is unique: with INSERT ... ON CONFLICT it refuses, keeps or replaces.";
-        return Err(c.refuse("CREATE UNIQUE INDEX").with_hint(hint));
-    }
-    if !c.eat_words(&["create", "index"]) {
+    let is_unique = c.eat_words(&["create", "unique", "index"]);
+    if !is_unique && !c.eat_words(&["create", "index"]) {
         return Ok(None);
     }
     c.eat_words(&["concurrently"]);
     let if_not_exists = c.if_not_exists();
-    let name = if c.at_words(&["on"]) { None } else { Some(named(c)?) };
+    let name = if c.at_words(&["on"]) { None } else { Some(c.identifier()?) };
     c.expect_words(&["on"])?;
     c.eat_words(&["only"]);
     let table = c.object_name()?;
@@ -36,35 +57,38 @@ pub(super) fn parse_index(c: &mut Cursor<'_>) -> Result<Option<IndexTree>> {
             return Err(Error::unsupported(format!("indexes of kind {method} are not supported")).with_hint("Leave USING out."));
         }
     }
+    let keys = keys(c)?;
+    let included = if c.eat_words(&["include"]) { name_list(c)? } else { Vec::new() };
+    let are_nulls_equal = constraints::are_nulls_equal(c);
+    if c.eat_words(&["with"]) && options(c)?.keys().any(|name| !matches!(name.as_str(), "fillfactor" | "deduplicate_items")) {
+        return Err(c.refuse("this storage parameter of an index"));
+    }
+    let mut predicate = if c.eat_words(&["where"]) { Some(c.sqlparser(|p| p.parse_expr())?) } else { None };
+    predicate.iter_mut().try_for_each(check_depth)?;
+    Ok(Some(IndexTree { name, if_not_exists, table, keys, included, predicate, is_unique, are_nulls_equal, constraint: None }))
+}
+
+/// `(key, ..)`.
+pub(super) fn keys(c: &mut Cursor<'_>) -> Result<Vec<IndexKeyTree>> {
     c.expect(&Token::LParen)?;
-    let mut columns = Vec::new();
-    loop {
-        let is_expression = c.at(&Token::LParen) || c.rest().get(1).is_some_and(|t| t.token == Token::LParen);
-        if is_expression {
-            return Err(c.refuse("an index over an expression").with_hint("Add a generated column, and index that."));
-        }
-        columns.push(named(c)?);
-        // Whatever the order, the same rows are found; operator classes say the same of texts.
-        while !c.at(&Token::Comma) && !c.at(&Token::RParen) {
-            if c.next().is_none() {
-                return Err(Error::user(SqlState::SYNTAX_ERROR, "syntax error at end of input"));
-            }
-        }
-        if c.eat(&Token::RParen) {
-            break;
-        }
-        c.expect(&Token::Comma)?;
+    let mut keys = vec![key(c)?];
+    while c.eat(&Token::Comma) {
+        keys.push(key(c)?);
     }
-    // An index has all columns anyway.
-    if c.eat_words(&["include"]) {
-        c.expect(&Token::LParen)?;
-        while !c.eat(&Token::RParen) {
-            c.identifier()?;
-            c.eat(&Token::Comma);
-        }
+    c.expect(&Token::RParen).map(|()| keys)
+}
+
+fn key(c: &mut Cursor<'_>) -> Result<IndexKeyTree> {
+    let position = c.peek().map_or(0, |t| c.positions().of_location(t.span.start));
+    let is_expression = c.at(&Token::LParen) || c.rest().get(1).is_some_and(|next| matches!(next.token, Token::LParen | Token::Period));
+    let mut value = if is_expression { c.sqlparser_element(|p| p.parse_expr())? } else { IndexKeyTree::of_column(&named(c)?).value };
+    check_depth(&mut value)?;
+    constraints::skip_collation(c)?;
+    let mut class = None;
+    while c.peek_word().is_some_and(|word| !matches!(word.as_str(), "asc" | "desc" | "nulls")) && class.is_none() || c.eat(&Token::Period) {
+        class = Some(c.identifier()?);
     }
-    if c.at_words(&["where"]) {
-        return Err(c.refuse("a partial index").with_hint("Create a materialized view over these rows."));
-    }
-    Ok(Some(IndexTree { name, if_not_exists, table, columns }))
+    let is_descending = !c.eat_words(&["asc"]) && c.eat_words(&["desc"]);
+    let are_nulls_first = c.eat_words(&["nulls", "first"]) || !c.eat_words(&["nulls", "last"]) && is_descending;
+    Ok(IndexKeyTree { value, position, class, is_descending, are_nulls_first })
 }

@@ -6,15 +6,17 @@
 mod alter;
 mod balance;
 mod capture;
-mod client_text;
+mod conflict_target;
+mod constraints;
+mod copy;
 mod create;
 mod cursor;
+mod database;
 mod dialect;
 mod feed;
 mod fields;
 mod index;
 pub(crate) mod marks;
-mod mentions;
 pub(crate) mod nested_types;
 mod objects;
 mod rights;
@@ -23,30 +25,35 @@ mod rows;
 mod sequences;
 mod show;
 mod text;
+mod transaction;
 pub(crate) mod traversal;
 mod using;
 mod walk;
 mod weight;
+mod words;
 
 pub(crate) use alter::{AlterAction, AlterTree};
 pub(crate) use capture::CaptureTree;
-pub(crate) use client_text::client_queries;
-pub(crate) use create::{ColumnTree, CopySource, CopyTree, CreateTree, CreateViewTree, Named};
+pub(crate) use conflict_target::conflict_target;
+pub(crate) use constraints::{ConstraintKind, ConstraintTree, ReferencesTree};
+pub(crate) use create::{ColumnTree, CopySource, CopyTree, CreateTree, CreateViewTree, LikeTree, Named};
 pub(crate) use cursor::{Cursor, fold};
+pub(crate) use database::DatabaseTree;
 pub(crate) use feed::{FeedTree, SubscriptionTree};
 pub(crate) use fields::spread;
-pub(crate) use index::IndexTree;
-pub(crate) use mentions::{Mentions, Words, of as mentions};
+pub(crate) use index::{IndexKeyTree, IndexTree};
 pub(crate) use objects::ObjectTree;
 pub(crate) use rights::{Objects, RightsTree};
 pub(crate) use roles::{RoleTree, SaidOfRole};
 pub(crate) use rows::RowsTree;
-pub(crate) use sequences::SequenceOptions;
+pub(crate) use sequences::{Numbered, SequenceOptions};
 pub(crate) use show::ShowTree;
 pub(crate) use text::Positions;
+pub(crate) use transaction::TransactionTree;
 pub(crate) use using::JOIN_ALIAS;
 pub(crate) use walk::{has_query, walk, walk_mut};
 pub use weight::of_parsed as weight;
+pub(crate) use words::Words;
 
 use crate::statement::{CursorOptions, FeedTo, Motion, Parsed};
 use eddyline_protocol::RelationKind;
@@ -124,15 +131,10 @@ pub(crate) enum Tree {
     Verify {
         view: ObjectName,
     },
-    /// BEGIN, START TRANSACTION.
-    Begin {
-        read_only: Option<bool>,
-    },
-    /// SET TRANSACTION and SET SESSION CHARACTERISTICS AS TRANSACTION with an access mode.
-    AccessMode {
-        variable: &'static str,
-        read_only: bool,
-    },
+    /// BEGIN and its kin.
+    Transaction(TransactionTree),
+    /// CREATE and DROP DATABASE.
+    Database(DatabaseTree),
     /// EXPLAIN of a statement of ours.
     Explain {
         inner: Box<Parsed>,
@@ -226,14 +228,21 @@ pub fn parse_within(text: &str, room: impl FnOnce(usize) -> Result<()>) -> Resul
     }
 }
 
-/// The same without a short way for long ones.
-fn parse_statements(text: &str) -> Result<Vec<Parsed>> {
+/// The tokens of a text, with what sqlparser does not know rewritten.
+fn tokenized(text: &str) -> Result<(Arc<Positions>, Vec<TokenWithSpan>)> {
     let positions = Arc::new(Positions::new(text));
     let tokens = Tokenizer::new(&dialect::Postgres::default(), text)
         .tokenize_with_location()
         .map_err(|e| text::tokenizer_error(e, &positions, text))?;
     let tokens = tokens.into_iter().filter(|t| !matches!(t.token, Token::Whitespace(_) | Token::EOF)).collect();
+    let tokens = conflict_target::with_targets_packed(text, &positions, tokens);
     let tokens = marks::rewritten(fields::with_stars_named(using::with_aliases_inside(marks::with_strings_joined(tokens))), &positions)?;
+    Ok((positions, tokens))
+}
+
+/// The statements of a text, without a short way for long ones.
+fn parse_statements(text: &str) -> Result<Vec<Parsed>> {
+    let (positions, tokens) = tokenized(text)?;
     let mut statements = Vec::new();
     let mut rest = tokens.as_slice();
     while !rest.is_empty() {
@@ -261,7 +270,9 @@ fn parse_tree(c: &mut Cursor<'_>) -> Result<Tree> {
     if let Some(tree) = objects::parse_object(c)? {
         return Ok(tree);
     }
-    if c.at_words(&["create"]) {
+    if let Some(tree) = database::parse(c)? {
+        return Ok(Tree::Database(tree));
+    } else if c.at_words(&["create"]) {
         if let Some(tree) = create::parse_create(c)? {
             return Ok(tree);
         }
@@ -291,11 +302,8 @@ fn parse_tree(c: &mut Cursor<'_>) -> Result<Tree> {
         return Ok(Tree::Verify { view: c.sqlparser(|p| p.parse_object_name(false))? });
     } else if c.eat_words(&["verify", "store"]) {
         return Ok(Tree::VerifyStore);
-    } else if c.at_words(&["begin"]) || c.at_words(&["start", "transaction"]) {
-        return parse_begin(c);
-    } else if let Some(variable) = set_transaction(c) {
-        // All isolation levels behave alike: a read sees whole epochs.
-        return Ok(transaction_modes(c)?.map_or(Tree::Nothing { tag: "SET" }, |read_only| Tree::AccessMode { variable, read_only }));
+    } else if let Some(tree) = transaction::parse(c)? {
+        return Ok(Tree::Transaction(tree));
     } else if c.at_words(&["prepare"]) {
         return parse_prepare(c);
     } else if c.at_words(&["subscribe"]) {
@@ -311,20 +319,13 @@ fn parse_tree(c: &mut Cursor<'_>) -> Result<Tree> {
         return Ok(Tree::Close { name });
     } else if c.eat_words(&["reset"]) {
         return parse_reset(c);
-    } else if c.at_words(&["lock"])
-        && c.rest().len() > 4
-        && matches!(c.rest(), [.., access, share, _] if word(access) == "access" && word(share) == "share")
-    {
-        // It only keeps the table from being dropped, and a read is of one snapshot here.
-        c.skip_all();
-        return Ok(Tree::Nothing { tag: "LOCK TABLE" });
     } else if c.at_words(&["vacuum"]) {
         // Compaction does it all the time, but for what costs more than it brings.
         let all = c.at_words(&["vacuum", "full"]) || c.rest().iter().take_while(|t| t.token != Token::RParen).any(|t| word(t) == "full");
         c.skip_all();
         return Ok(if all { Tree::Compact } else { Tree::Nothing { tag: "VACUUM" } });
     } else if c.at_words(&["copy"]) {
-        return create::parse_copy(c);
+        return copy::parse_copy(c);
     } else if let Some(construct) = refused_statement(c) {
         return Err(c.refuse(construct));
     }
@@ -369,43 +370,6 @@ fn refused_statement(c: &Cursor<'_>) -> Option<&'static str> {
     .into_iter()
     .find(|(words, _)| c.at_words(words))
     .map(|(_, name)| name)
-}
-
-fn parse_begin(c: &mut Cursor<'_>) -> Result<Tree> {
-    c.next();
-    Ok(Tree::Begin { read_only: transaction_modes(c)? })
-}
-
-/// The access mode, if one is given: `true` for READ ONLY.
-fn transaction_modes(c: &mut Cursor<'_>) -> Result<Option<bool>> {
-    let mut read_only = None;
-    while let Some(word) = c.peek_word() {
-        if c.eat_words(&["read", "only"]) {
-            read_only = Some(true);
-        } else if c.eat_words(&["read", "write"]) {
-            read_only = Some(false);
-        } else if matches!(word.as_str(), "work" | "transaction" | "isolation" | "level" | "read" | "write" | "committed" | "uncommitted")
-            || matches!(word.as_str(), "repeatable" | "serializable" | "not" | "deferrable")
-        {
-            c.next();
-        } else {
-            return Err(c.syntax_error());
-        }
-        c.eat(&Token::Comma);
-    }
-    Ok(read_only)
-}
-
-/// Consumes the words before transaction modes; returns the variable that holds the access mode.
-fn set_transaction(c: &mut Cursor<'_>) -> Option<&'static str> {
-    if c.eat_words(&["set", "session", "characteristics", "as", "transaction"]) {
-        return Some("default_transaction_read_only");
-    }
-    let forms: [&[&str]; 3] = [&["set", "transaction"], &["set", "local", "transaction"], &["set", "session", "transaction"]];
-    let has_modes =
-        |form: &&[&str]| ["read", "isolation", "not", "deferrable"].iter().any(|mode| c.at_words(&[form, &[*mode][..]].concat()));
-    let form = forms.into_iter().find(has_modes)?;
-    c.eat_words(form).then_some("transaction_read_only")
 }
 
 fn parse_explain(c: &mut Cursor<'_>) -> Result<Tree> {

@@ -44,11 +44,16 @@ pub(crate) enum ObjectTree {
         name: ObjectName,
         changes: BTreeMap<String, Option<String>>,
     },
-    /// `ALTER TABLE | VIEW | MATERIALIZED VIEW | SOURCE | SINK [IF EXISTS] name RENAME TO new`.
+    /// `ALTER TABLE | VIEW | MATERIALIZED VIEW | SOURCE | SINK | INDEX | SEQUENCE [IF EXISTS] name RENAME TO new`.
     Rename {
         name: ObjectName,
         new: String,
         if_exists: bool,
+    },
+    /// `ALTER TABLE | VIEW | MATERIALIZED VIEW | SOURCE | SINK name SWAP WITH other`.
+    Swap {
+        name: ObjectName,
+        other: ObjectName,
     },
     /// `ALTER TABLE | MATERIALIZED VIEW | SINK | INDEX [IF EXISTS] name SET PARALLELISM = n`; 0: ADAPTIVE or DEFAULT.
     Parallelism {
@@ -103,6 +108,12 @@ pub(crate) enum ObjectTree {
         name: ObjectName,
         text: Option<String>,
     },
+    /// COMMENT ON CONSTRAINT.
+    ConstraintComment {
+        table: ObjectName,
+        constraint: String,
+        text: Option<String>,
+    },
     /// `REPLAY ERRORS OF relation [INTO table] [WHERE condition]`, or the same with `LATE ROWS`.
     Replay {
         is_late: bool,
@@ -114,6 +125,26 @@ pub(crate) enum ObjectTree {
 
 fn tree(object: ObjectTree) -> Option<Tree> {
     Some(Tree::Object(Box::new(object)))
+}
+
+fn parse_rename(c: &mut Cursor<'_>) -> Result<Option<ObjectTree>> {
+    let kinds = [&["materialized", "view"][..], &["table"], &["view"], &["source"], &["sink"], &["index"], &["sequence"]];
+    let mut ahead = c.clone();
+    if !ahead.eat_words(&["alter"]) || !kinds.into_iter().any(|words| ahead.eat_words(words)) {
+        return Ok(None);
+    }
+    let if_exists = ahead.eat_words(&["if", "exists"]);
+    ahead.eat_words(&["only"]);
+    let name = ahead.object_name()?;
+    let found = if ahead.eat_words(&["rename", "to"]) {
+        ObjectTree::Rename { name, new: ahead.identifier()?, if_exists }
+    } else if !if_exists && ahead.eat_words(&["swap", "with"]) {
+        ObjectTree::Swap { name, other: ahead.object_name()? }
+    } else {
+        return Ok(None);
+    };
+    *c = ahead;
+    Ok(Some(found))
 }
 
 fn parse_parallelism(c: &mut Cursor<'_>) -> Result<Option<ObjectTree>> {
@@ -142,6 +173,9 @@ fn parse_parallelism(c: &mut Cursor<'_>) -> Result<Option<ObjectTree>> {
 pub(super) fn parse_object(c: &mut Cursor<'_>) -> Result<Option<Tree>> {
     if let Some(capture) = super::capture::parse_capture(c)? {
         return Ok(tree(ObjectTree::Capture(capture)));
+    }
+    if let Some(renamed) = parse_rename(c)? {
+        return Ok(tree(renamed));
     }
     if c.eat_words(&["create", "secret"]) {
         let if_not_exists = c.if_not_exists();
@@ -194,6 +228,14 @@ pub(super) fn parse_object(c: &mut Cursor<'_>) -> Result<Option<Tree>> {
         }
         return Ok(tree(ObjectTree::Refresh { name }));
     }
+    if c.eat_words(&["comment", "on", "constraint"]) {
+        let constraint = c.identifier()?;
+        c.expect_words(&["on"])?;
+        let table = c.object_name()?;
+        c.expect_words(&["is"])?;
+        let text = if c.eat_words(&["null"]) { None } else { Some(c.string()?) };
+        return Ok(tree(ObjectTree::ConstraintComment { table, constraint, text }));
+    }
     if c.eat_words(&["comment", "on"]) {
         let kinds = [
             (&["materialized", "view"][..], Some(RelationKind::MaterializedView)),
@@ -227,22 +269,6 @@ pub(super) fn parse_object(c: &mut Cursor<'_>) -> Result<Option<Tree>> {
         let if_exists = c.eat_words(&["if", "exists"]);
         let name = c.object_name()?;
         return Ok(tree(ObjectTree::AlterSequence { name, options: parse_options(c)?, if_exists }));
-    }
-    let is_word =
-        |t: &sqlparser::tokenizer::TokenWithSpan, word: &str| matches!(&t.token, Token::Word(w) if w.value.eq_ignore_ascii_case(word));
-    if c.at_words(&["alter"])
-        && let [.., rename, to, _] = c.rest()
-        && is_word(rename, "rename")
-        && is_word(to, "to")
-        && let Some(words) = [&["materialized", "view"][..], &["table"], &["view"], &["source"], &["sink"]]
-            .into_iter()
-            .find(|words| c.at_words(&[&["alter"], *words].concat()))
-    {
-        c.eat_words(&[&["alter"], words].concat());
-        let if_exists = c.eat_words(&["if", "exists"]);
-        let name = c.object_name()?;
-        c.expect_words(&["rename", "to"])?;
-        return Ok(tree(ObjectTree::Rename { name, new: c.identifier()?, if_exists }));
     }
     if let Some(altered) = parse_parallelism(c)? {
         return Ok(tree(altered));

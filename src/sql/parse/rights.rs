@@ -222,7 +222,10 @@ fn function(c: &mut Cursor<'_>) -> Result<(ObjectName, Option<Vec<ast::DataType>
     }
     let mut types = Vec::new();
     while !c.eat(&Token::RParen) {
-        types.push(c.sqlparser_element(|p| p.parse_data_type())?);
+        c.eat_words(&["in"]);
+        // The name of an argument reads as a type of that name.
+        let first = c.sqlparser_element(|p| p.parse_data_type())?;
+        types.push(if c.at(&Token::Comma) || c.at(&Token::RParen) { first } else { c.sqlparser_element(|p| p.parse_data_type())? });
         c.eat(&Token::Comma);
     }
     Ok((name, Some(types)))

@@ -21,6 +21,8 @@ pub(crate) struct SequenceOptions {
     pub cycles: Option<bool>,
     /// `table.column`; `Some(None)`: OWNED BY NONE.
     pub owner: Option<Option<ObjectName>>,
+    /// SEQUENCE NAME, of an identity column.
+    pub name: Option<ObjectName>,
 }
 
 /// A column whose default is the next number of a sequence of its own.
@@ -94,7 +96,8 @@ pub(super) fn parse_identity(c: &mut Cursor<'_>) -> Result<Option<Numbered>> {
     };
     let mut options = SequenceOptions::default();
     if c.eat(&Token::LParen) {
-        options = parse_options(c)?;
+        let name = if c.eat_words(&["sequence", "name"]) { Some(c.object_name()?) } else { None };
+        options = SequenceOptions { name, ..parse_options(c)? };
         c.expect(&Token::RParen)?;
     }
     Ok(Some(Numbered { identity: Some(identity), options }))

@@ -31,6 +31,13 @@ pub(crate) fn bind_explain(inner: &Parsed, context: &BindContext<'_>, json: bool
             lines.push(format!("{:?} of {}", dml.kind, relation_name(context.catalog, dml.relation)));
             logical(&dml.rows.plan, 1, &mut lines);
         }
+        Bound::Ddl(ddl) if matches!(inner.tree, Tree::Create(_)) => {
+            for step in &ddl.steps {
+                if let crate::statement::DdlStep::Create(created) = step {
+                    created.graph.iter().for_each(|graph| fragments(graph, context.catalog, &mut lines));
+                }
+            }
+        }
         Bound::CreateRelation(created) => match &created.graph {
             None => lines.push(format!("{} {}: runs nothing by itself", created.relation.kind.name(), created.relation.name)),
             Some(graph) => {

@@ -20,6 +20,8 @@ pub(crate) mod sink;
 pub(crate) mod table;
 pub(crate) mod time;
 
+pub(crate) use lower::check_generated as check_immutable;
+
 use crate::bind::{Binder, Planned};
 use datafusion::logical_expr::LogicalPlan;
 use eddyline_protocol::{ColumnDef, FragmentGraph, Relation, RelationKind};

@@ -1,6 +1,6 @@
 //! Base tables and sources: what runs for a table, and what a view sees of a connector.
 
-use super::fragment::{Builder, view_job};
+use super::fragment::{Builder, Job, view_job};
 use super::lower::project_plan;
 use super::plan::{Dist, Op, StreamPlan, column_expr};
 use super::time::inputs::retention;
@@ -12,7 +12,8 @@ use arrow::datatypes::{DataType, Field};
 use datafusion::common::DFSchema;
 use datafusion::logical_expr::Expr as Logical;
 use eddyline_expr::errors::from_datafusion;
-use eddyline_protocol::catalog::DEFAULT_SCHEMA;
+use eddyline_protocol::catalog::{DEFAULT_SCHEMA, Index};
+use eddyline_protocol::constraint::KeyPart;
 use eddyline_protocol::plan::{LateColumn, MaterializeMode, MaterializeNode, Parallelism};
 use eddyline_protocol::role::ROOT;
 use eddyline_protocol::{Catalog, ColumnDef, FragmentGraph, Head, NodeKind, Relation};
@@ -161,14 +162,29 @@ pub(crate) fn plan_table(_binder: &Binder<'_>, relation: &Relation) -> Result<Fr
     Ok(builder.finish(Some(output)))
 }
 
-/// The job of an index: all columns of a table, spread and ordered by some of them.
-pub(crate) fn plan_index(index: &Relation, table: &Arc<Relation>, columns: &[usize]) -> Result<FragmentGraph> {
-    let all: Vec<usize> = (0..table.columns.len()).collect();
-    let schema: Vec<Field> = table.columns.iter().map(|c| Field::new(&c.name, c.data_type.clone(), c.nullable)).collect();
-    let key = columns.iter().chain(table.key.iter().filter(|k| !columns.contains(k))).copied().collect();
-    let names: Vec<String> = table.columns.iter().map(|c| c.name.clone()).collect();
-    let op = Op::Backfill { relation: table.clone(), columns: all };
-    let rows = StreamPlan { op, inputs: Vec::new(), schema, key: Some(key), append_only: table.append_only, dist: Dist::Any };
-    let graph = view_job(rows.exchange(vec![columns[0]]), &names, index)?.graph;
-    Ok(FragmentGraph { expiries: retention(table).into_iter().collect(), ..graph })
+/// The job of an index. It stores every column as nullable, so it can stay when its table drops NOT NULL or a column.
+pub(crate) fn plan_index(index: &Relation, table: &Arc<Relation>, of: &Index) -> Result<Job> {
+    let schema: Vec<Field> = table.columns.iter().map(|c| Field::new(&c.name, c.data_type.clone(), true)).collect();
+    let op = Op::Backfill { relation: table.clone(), columns: (0..table.columns.len()).collect() };
+    let mut rows = StreamPlan { op, inputs: Vec::new(), schema, key: None, append_only: table.append_only, dist: Dist::Any };
+    let mut key: Vec<usize> = of.columns.iter().chain(table.key.iter().filter(|k| !of.columns.contains(k))).copied().collect();
+    if !of.is_covering() {
+        let parts = of.keys().into_iter().map(|key| key.value).chain(table.key.iter().copied().map(KeyPart::Column));
+        let value = |part: KeyPart| match part {
+            KeyPart::Column(column) => column_expr(column, &rows.schema[column]),
+            KeyPart::Expression(expr) => Ok(expr.expr),
+        };
+        let exprs = parts.map(value).collect::<Result<Vec<_>>>()?;
+        let fields =
+            exprs.iter().enumerate().map(|(at, expr)| Field::new(format!("key{}", at + 1), expr.data_type.clone(), true)).collect();
+        key = (0..exprs.len()).collect();
+        if let Some(predicate) = &of.details.predicate {
+            rows = lower::filter_plan(rows, predicate.expr.clone());
+        }
+        rows = project_plan(rows, exprs, vec![None; key.len()], fields, false)?;
+    }
+    let (names, first): (Vec<String>, _) = (rows.schema.iter().map(|field| field.name().clone()).collect(), key[0]);
+    let mut job = view_job(StreamPlan { key: Some(key), ..rows }.exchange(vec![first]), &names, index)?;
+    job.graph.expiries = retention(table).into_iter().collect();
+    Ok(job)
 }

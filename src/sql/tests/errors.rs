@@ -127,7 +127,6 @@ const CASES: &[(&str, &str, &str, &str)] = &[
     ),
     ("ALTER SOURCE users SET (a = 'b')", "42809", "\"users\" is not a source", ""),
     ("ALTER TABLE users SET source_rate_limit = 5", "42809", "table \"users\" has no connector", ""),
-    ("CREATE UNIQUE INDEX i ON users (age)", "0A000", "CREATE UNIQUE INDEX is not supported", "CREATE"),
     ("SELECT length(age) FROM users", "42883", "function length(integer) does not exist", ""),
     ("SELECT nvl(age, 1) FROM users", "42883", "function nvl(integer, integer) does not exist", "nvl"),
     ("SET SESSION AUTHORIZATION admin", "0A000", "SET SESSION AUTHORIZATION is not supported", ""),

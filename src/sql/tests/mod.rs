@@ -92,13 +92,20 @@ impl Session {
                 }
                 self.catalog.relations.insert(id, Arc::new(relation));
             }
-            Bound::Drop(dropped) => {
-                for id in &dropped.relations {
-                    self.catalog.relations.remove(id);
-                    self.catalog.jobs.remove(&(*id).into());
+            Bound::Ddl(ddl) => {
+                for step in &ddl.steps {
+                    match step {
+                        crate::statement::DdlStep::Drop { relations, .. } => {
+                            self.catalog.relations.retain(|id, _| !relations.contains(id));
+                            self.catalog.jobs.retain(|id, _| !relations.contains(&(*id).into()));
+                        }
+                        crate::statement::DdlStep::Change(eddyline_protocol::catalog::CatalogChange::CreateSchema(name)) => {
+                            self.catalog.schemas.push(name.clone());
+                        }
+                        _ => {}
+                    }
                 }
             }
-            Bound::CreateSchema { name, .. } => self.catalog.schemas.push(name.clone()),
             _ => {}
         }
     }

@@ -1,7 +1,7 @@
 //! What good statements are bound to.
 
 use super::Session;
-use crate::statement::{Bound, DmlKind, LookupValue, Motion, ROW_ID};
+use crate::statement::{Bound, DdlStep, DmlKind, Isolation, LookupValue, Motion, ROW_ID, TransactionModes, TransactionStatement};
 use arrow::datatypes::{DataType, TimeUnit};
 use datafusion::scalar::ScalarValue;
 use eddyline_protocol::RelationKind;
@@ -137,13 +137,14 @@ fn views_record_what_they_read_and_how_they_are_keyed() {
 fn drop_takes_dependents_first() {
     let mut session = Session::with(SETUP);
     session.run("CREATE MATERIALIZED VIEW top AS SELECT * FROM ages").unwrap();
-    let Bound::Drop(dropped) = session.bind("DROP TABLE users CASCADE").unwrap() else { panic!() };
-    let names: Vec<_> = dropped.relations.iter().map(|id| session.catalog.relations[id].name.as_str()).collect();
+    let Bound::Ddl(dropped) = session.bind("DROP TABLE users CASCADE").unwrap() else { panic!() };
+    let [DdlStep::Drop { relations, .. }] = dropped.steps.as_slice() else { panic!() };
+    let names: Vec<_> = relations.iter().map(|id| session.catalog.relations[id].name.as_str()).collect();
     assert_eq!(names.len(), 4);
     let at = |n: &str| names.iter().position(|x| *x == n).unwrap();
     assert!(at("top") < at("ages") && at("ages") < at("users") && at("adults") < at("users"));
     assert_eq!(dropped.notices, ["drop cascades to 3 other objects"]);
-    let Bound::Drop(none) = session.bind("DROP TABLE IF EXISTS nothing").unwrap() else { panic!() };
+    let Bound::Ddl(none) = session.bind("DROP TABLE IF EXISTS nothing").unwrap() else { panic!() };
     assert_eq!(none.notices, ["table \"nothing\" does not exist, skipping"]);
 }
 
@@ -164,13 +165,15 @@ fn session_statements_are_recognised() {
     );
     assert!(matches!(session.bind("RESET ALL").unwrap(), Bound::ResetVariable { name: None }));
     assert!(matches!(session.bind("FLUSH").unwrap(), Bound::Flush));
-    assert!(matches!(
-        session.bind("START TRANSACTION ISOLATION LEVEL SERIALIZABLE, READ ONLY").unwrap(),
-        Bound::Begin { read_only: Some(true) }
-    ));
-    assert!(matches!(session.bind("BEGIN").unwrap(), Bound::Begin { read_only: None }));
-    assert!(matches!(session.bind("END").unwrap(), Bound::Commit));
-    assert!(matches!(session.bind("ABORT").unwrap_or(Bound::Rollback), Bound::Rollback));
+    let modes = TransactionModes { read_only: Some(true), isolation: Some(Isolation::Serializable) };
+    for (sql, expected) in [
+        ("START TRANSACTION ISOLATION LEVEL SERIALIZABLE, READ ONLY", TransactionStatement::Begin(modes)),
+        ("BEGIN", TransactionStatement::Begin(TransactionModes::default())),
+        ("END", TransactionStatement::Commit { chains: false }),
+        ("ABORT AND CHAIN", TransactionStatement::Rollback { chains: true }),
+    ] {
+        assert!(matches!(session.bind(sql).unwrap(), Bound::Transaction(found) if found == expected), "{sql}");
+    }
     assert!(matches!(session.bind("PREPARE p (int) AS SELECT * FROM users WHERE id = $1").unwrap(), Bound::Prepare { .. }));
     assert!(matches!(session.bind("EXECUTE p (1 + 2)").unwrap(), Bound::Execute { values, .. } if values == [ScalarValue::Int32(Some(3))]));
     assert!(matches!(session.bind("DECLARE c CURSOR FOR SELECT 1").unwrap(), Bound::Declare { .. }));
@@ -180,7 +183,7 @@ fn session_statements_are_recognised() {
         matches!(session.bind("COPY log (line) FROM STDIN WITH (FORMAT csv, HEADER true)").unwrap(), Bound::CopyIn(c) if c.columns == [1] && c.options.csv && c.options.header)
     );
     assert!(matches!(session.bind("COPY users TO STDOUT CSV HEADER").unwrap(), Bound::CopyOut { .. }));
-    assert!(matches!(session.bind("CREATE SCHEMA IF NOT EXISTS s").unwrap(), Bound::CreateSchema { .. }));
+    assert!(matches!(session.bind("CREATE SCHEMA IF NOT EXISTS s").unwrap(), Bound::Ddl(_)));
     for show in ["SHOW TABLES", "SHOW MATERIALIZED VIEWS", "SHOW SOURCES", "DESCRIBE users", "SHOW CREATE MATERIALIZED VIEW ages"] {
         assert!(matches!(session.bind(show).unwrap(), Bound::Query(q) if q.tag == "SHOW"), "{show}");
     }

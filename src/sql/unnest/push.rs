@@ -4,13 +4,17 @@ use super::detach::{Detached, Outer};
 use super::pull::rejoined;
 use super::ranked::{below_projection, ranked};
 use super::{Unnest, any_expression, filtered, join_on, only, refers, unsupported};
-use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
+use crate::bind::expr::opaque;
+use arrow::datatypes::{Field, Schema};
+use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::common::{Column, JoinType, Result as DfResult};
+use datafusion::datasource::cte_worktable::CteWorkTable;
+use datafusion::datasource::provider_as_source;
 use datafusion::logical_expr::expr::{AggregateFunction, Sort as SortExpr};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{
-    Aggregate, BinaryExpr, Distinct, Expr, Join, Limit, LogicalPlan, LogicalPlanBuilder, Operator, Projection, Sort, Union, Values, Window,
-    lit,
+    Aggregate, BinaryExpr, Distinct, Expr, Join, Limit, LogicalPlan, LogicalPlanBuilder, Operator, Projection, RecursiveQuery, Sort, Union,
+    Values, Window, lit,
 };
 use eddyline_expr::registry;
 use eddyline_expr::walk::Walk;
@@ -147,9 +151,43 @@ impl Unnest {
                 let plan = LogicalPlanBuilder::from(below.plan).unnest_columns_with_options(columns, unnest.options.clone())?.build()?;
                 Ok(Pushed { plan, values: below.values })
             }
-            LogicalPlan::RecursiveQuery(_) => Err(unsupported("an outer reference in a recursive query")),
+            LogicalPlan::RecursiveQuery(query) if self.keep_constants => self.push_recursive(query, domain),
+            LogicalPlan::RecursiveQuery(_) => Err(unsupported("an outer reference in a recursive query of a view")),
             _ => Err(unsupported("an outer reference in this position")),
         }
+    }
+
+    /// One recursion for all values: the work table has them too, and each step goes on from the rows of its own value.
+    fn push_recursive(&mut self, query: &RecursiveQuery, domain: &Domain) -> DfResult<Pushed> {
+        let names: Vec<String> = domain.columns.iter().map(|_| self.name()).collect();
+        let fields = domain
+            .columns
+            .iter()
+            .map(|c| domain.outer.schema().qualified_field_from_column(c).map(|(_, field)| field.clone()))
+            .collect::<DfResult<Vec<_>>>()?;
+        let widen = |node: LogicalPlan| {
+            let LogicalPlan::TableScan(scan) = &node else { return Ok(Transformed::no(node)) };
+            if scan.table_name.table() != query.name {
+                return Ok(Transformed::no(node));
+            }
+            let more = names.iter().zip(&fields).map(|(name, field)| Arc::new(Field::new(name, field.data_type().clone(), true)));
+            let schema = Schema::new(scan.source.schema().fields().iter().cloned().chain(more).collect::<Vec<_>>());
+            let source = provider_as_source(Arc::new(CteWorkTable::new(&query.name, Arc::new(schema))));
+            let outer = fields.iter().zip(&domain.columns).map(|(field, c)| Expr::OuterReferenceColumn(field.clone(), c.clone()));
+            let own =
+                names.iter().zip(outer).map(|(name, outer)| same(Expr::Column(Column::new(Some(scan.table_name.clone()), name)), outer));
+            let rows = filtered(LogicalPlanBuilder::scan(scan.table_name.clone(), source, None)?.build()?, own.collect())?;
+            only(rows, &node.schema().columns()).map(Transformed::yes)
+        };
+        let step = query.recursive_term.as_ref().clone().transform_up(widen)?.data;
+        let mut term = |plan: &LogicalPlan| {
+            let below = self.push(plan, domain)?;
+            let values = below.values.into_iter().zip(&names).map(|(c, name)| opaque(Expr::Column(c)).alias(name));
+            let exprs = plan.schema().columns().into_iter().map(Expr::Column).chain(values).collect();
+            Projection::try_new(exprs, Arc::new(below.plan)).map(|rows| Arc::new(LogicalPlan::Projection(rows)))
+        };
+        let plan = RecursiveQuery::try_new(query.name.clone(), term(&query.static_term)?, term(&step)?, query.is_distinct)?;
+        Ok(Pushed { plan: LogicalPlan::RecursiveQuery(plan), values: names.into_iter().map(Column::new_unqualified).collect() })
     }
 
     fn push_limit(&mut self, limit: &Limit, domain: &Domain) -> DfResult<Pushed> {

@@ -83,6 +83,11 @@ impl Client {
         match clock::timeout(CONNECT_TIMEOUT, connecting).await {
             Some(Ok(connection)) => Ok(Client { connection, timeout: login.timeout }),
             Some(Err(error @ mysql_async::Error::Server(_))) => Err(convert(error)),
+            // For a user that does not exist the server names a plugin at random, so that the name gives nothing away.
+            Some(Err(mysql_async::Error::Driver(DriverError::UnknownAuthPlugin { name }))) => Err(Error::user(
+                SqlState::of_code("28000"),
+                format!("MySQL: user '{}' does not exist, or its authentication plugin {name} is not supported", login.user),
+            )),
             Some(Err(error)) => Err(login.unreachable(error)),
             None => Err(login.unreachable("timeout")),
         }

@@ -167,7 +167,7 @@ impl World {
         self.names += 1;
         let name = format!("r{}", self.names);
         let parallelism = self.rng.random_range(1..6);
-        let new = Box::new(NewRelation { relation: relation(&name, reads), graph: Some(graph(reads)), parallelism, sequences: Vec::new() });
+        let new = Box::new(NewRelation::new(relation(&name, reads), Some(graph(reads)), parallelism));
         let ticket = self.ask(Ask::Create(name));
         self.step(Event::Create { ticket, token: ticket, new });
         if self.rng.random_range(0..4) == 0 {

@@ -1,7 +1,7 @@
-//! COMMENT ON relations and their columns.
+//! COMMENT ON relations, their columns and their constraints.
 
 use crate::bind::{Binder, dml};
-use crate::statement::Bound;
+use crate::statement::{Bound, Ddl};
 use eddyline_protocol::RelationKind;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_types::{Error, Result, SqlState};
@@ -25,5 +25,14 @@ pub(crate) fn bind_comment(binder: &Binder<'_>, kind: Option<RelationKind>, name
     // An empty text is none, as in Postgres.
     let text = text.filter(|t| !t.is_empty()).map(str::to_owned);
     let change = CatalogChange::Comment { relation: relation.id, column, text };
-    Ok(Bound::ChangeCatalog { change: Box::new(change), tag: "COMMENT", lenient: false })
+    Ok(Ddl::of_change("COMMENT", change, false).into())
+}
+
+pub(crate) fn on_constraint(binder: &Binder<'_>, table: &ObjectName, name: &str, text: Option<&str>) -> Result<Bound> {
+    let table = binder.relation(table)?;
+    let (relation, column) = binder.context.catalog.constraint_comment_key(&table, name).ok_or_else(|| {
+        Error::user(SqlState::UNDEFINED_OBJECT, format!("constraint \"{name}\" for table \"{}\" does not exist", table.name))
+    })?;
+    let change = CatalogChange::Comment { relation, column, text: text.filter(|text| !text.is_empty()).map(str::to_owned) };
+    Ok(Ddl::of_change("COMMENT", change, false).into())
 }

@@ -2,14 +2,15 @@
 
 use super::sinks::sink_planned;
 use super::temporary::is_temporary;
-use super::{capture, objects, sequences};
+use super::{capture, constraints, objects, sequences};
 use crate::bind::names::{Qualified, SYSTEM_SCHEMAS};
 use crate::bind::{Binder, Planned, dml};
-use crate::parse::{ColumnTree, CreateTree, CreateViewTree, Tree};
-use crate::statement::{Bound, CreateRelation, NEW_RELATION, ROW_ID};
+use crate::parse::{ColumnTree, ConstraintKind, CreateTree, CreateViewTree, Tree};
+use crate::statement::{Bound, CreateRelation, Ddl, DdlStep, NEW_RELATION, ROW_ID};
 use crate::stream;
 use arrow::datatypes::{DataType, Field};
 use eddyline_protocol::capture::CAPTURED_TABLE;
+use eddyline_protocol::constraint::OnDuplicate;
 use eddyline_protocol::rights::{Object, Right};
 use eddyline_protocol::{ColumnDef, ConnectorSpec, FragmentGraph, Relation, RelationKind};
 use eddyline_types::{Error, Result, SqlState};
@@ -58,7 +59,7 @@ impl Binder<'_> {
         Ok(Place::Free(qualified))
     }
 
-    fn new_relation(&self, place: Qualified, kind: RelationKind) -> Relation {
+    pub(super) fn new_relation(&self, place: Qualified, kind: RelationKind) -> Relation {
         Relation {
             id: NEW_RELATION,
             schema_name: place.schema.unwrap_or_default(),
@@ -80,6 +81,7 @@ impl Binder<'_> {
             subscription: None,
             needs_migration: false,
             time: Default::default(),
+            rules: Default::default(),
         }
     }
 
@@ -101,7 +103,7 @@ impl Binder<'_> {
     }
 }
 
-fn taken(existing: &Relation) -> Bound {
+pub(super) fn taken(existing: &Relation) -> Bound {
     Bound::CreateRelation(Box::new(CreateRelation {
         relation: existing.clone(),
         graph: None,
@@ -122,6 +124,9 @@ pub(crate) fn bind_relation(binder: &Binder<'_>, tree: &CreateTree) -> Result<Bo
         Place::Taken(existing) => return Ok(taken(&existing)),
         Place::Free(place) => place,
     };
+    if (tree.kind != RelationKind::Table || tree.captured.is_some()) && (!tree.constraints.is_empty() || tree.on_duplicate.is_some()) {
+        return Err(Error::unsupported("constraints and ON CONFLICT are not supported on a source or a captured table"));
+    }
     if let Some((from, parts)) = tree.captured.as_ref().zip(tree.without_columns.as_ref()) {
         return capture::bind_star(binder, tree, from, parts);
     }
@@ -172,52 +177,59 @@ fn bind_source(binder: &Binder<'_>, tree: &CreateTree, mut relation: Relation) -
 
 fn bind_table(binder: &Binder<'_>, tree: &CreateTree, mut relation: Relation) -> Result<Bound> {
     relation.columns = columns(binder, tree)?;
+    finish_table(binder, tree, relation)
+}
+
+/// The hidden key of a table without one.
+pub(super) fn add_row_id(relation: &mut Relation) {
+    relation.key = vec![relation.columns.len()];
+    relation.columns.push(ColumnDef { nullable: false, hidden: true, ..ColumnDef::new(ROW_ID, DataType::Int64) });
+}
+
+pub(super) fn refuse_append_only_key() -> Error {
+    Error::unsupported("APPEND ONLY with a PRIMARY KEY is not supported: a row with an existing key would replace it")
+        .with_hint("Leave one of them out.")
+}
+
+/// A table that has its columns.
+pub(super) fn finish_table(binder: &Binder<'_>, tree: &CreateTree, mut relation: Relation) -> Result<Bound> {
     let sequences = sequences::of_columns(binder, tree, &mut relation)?;
     relation.append_only = tree.append_only;
-    for key in &tree.primary_key {
-        let Some(position) = relation.columns.iter().position(|c| c.name == key.name) else {
-            return Err(Error::user(SqlState::UNDEFINED_COLUMN, format!("column \"{}\" named in key does not exist", key.name))
-                .with_position(key.position));
-        };
-        if relation.key.contains(&position) {
-            return Err(Error::user(
-                SqlState::DUPLICATE_COLUMN,
-                format!("column \"{}\" appears twice in primary key constraint", key.name),
-            )
-            .with_position(key.position));
-        }
-        if !is_key_type(&relation.columns[position].data_type) {
-            return Err(
-                Error::unsupported(format!("column \"{}\" has a type that cannot be in a key", key.name)).with_position(key.position)
-            );
-        }
-        relation.columns[position].nullable = false;
-        relation.key.push(position);
-    }
+    sequences::check_defaults(binder, &relation.columns)?;
+    relation.key = constraints::positions(&relation, &tree.primary_key, "primary key")?;
+    relation.key.iter().for_each(|column| relation.columns[*column].nullable = false);
+    relation.rules.key_name = tree.key_name.clone().filter(|name| *name != relation.key_name());
     if let Some(from) = &tree.captured {
         return capture::bind_table(binder, tree, from, relation);
     }
     super::time::bind_time(binder, tree, &mut relation)?;
     relation.spec = spec(binder, tree, &relation)?;
     if relation.key.is_empty() {
-        let mut row_id = ColumnDef::new(ROW_ID, DataType::Int64);
-        row_id.nullable = false;
-        row_id.hidden = true;
-        relation.key = vec![relation.columns.len()];
-        relation.columns.push(row_id);
+        add_row_id(&mut relation);
     } else if relation.append_only {
-        return Err(Error::unsupported("APPEND ONLY with a PRIMARY KEY is not supported: a row with an existing key would replace it")
-            .with_hint("Leave one of them out."));
+        return Err(refuse_append_only_key());
+    }
+    relation.rules.on_duplicate = tree.on_duplicate;
+    if tree.on_duplicate.is_some() && !relation.has_primary_key() {
+        return Err(Error::user(SqlState::INVALID_TABLE_DEFINITION, "ON CONFLICT needs a PRIMARY KEY"));
+    }
+    if tree.on_duplicate.is_some_and(|policy| policy != OnDuplicate::Overwrite) {
+        constraints::check_enforceable(binder.context.catalog, &relation, "this ON CONFLICT policy")?;
     }
     super::user_types::check_enum_columns(binder, &relation)?;
     stream::table::check_generated(binder, &relation)?;
+    // A foreign key may reference a UNIQUE constraint that is declared after it.
+    let (keys, others): (Vec<_>, Vec<_>) = tree.constraints.iter().partition(|c| matches!(c.kind, ConstraintKind::ForeignKey(_)));
+    let mut steps = Vec::new();
+    others.into_iter().chain(keys).try_for_each(|constraint| constraints::add(binder, &mut relation, constraint, &mut steps))?;
     let graph = stream::table::plan_table(binder, &relation)?;
     relation.table = Some(stream::MAIN_TABLE);
-    let mut bound = created(relation, Some(graph), tree.if_not_exists, Vec::new());
-    if let Bound::CreateRelation(create) = &mut bound {
-        create.sequences = sequences;
+    let create = Box::new(CreateRelation { if_not_exists: tree.if_not_exists, sequences, ..CreateRelation::new(relation, Some(graph)) });
+    if steps.is_empty() {
+        return Ok(Bound::CreateRelation(create));
     }
-    Ok(bound)
+    steps.insert(steps.iter().take_while(|step| matches!(step, DdlStep::Lock(_))).count(), DdlStep::Create(create));
+    Ok(Ddl::new("CREATE TABLE", steps).into())
 }
 
 /// For EXPLAIN: the plan of the statement's query.

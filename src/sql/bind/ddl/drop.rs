@@ -1,8 +1,9 @@
-//! DROP of relations and schemas, with what depends on them.
+//! DROP of relations, with what depends on them.
 
+use super::constraints;
 use crate::bind::Binder;
-use crate::statement::{Bound, DropRelations};
-use eddyline_protocol::catalog::DEFAULT_SCHEMA;
+use crate::statement::{Bound, Ddl, DdlStep};
+use eddyline_protocol::constraint::ForeignKey;
 use eddyline_protocol::rights::Object;
 use eddyline_protocol::{Relation, RelationKind};
 use eddyline_types::{Error, ObjectId, Result, SqlState};
@@ -40,6 +41,15 @@ pub(crate) fn bind_drop(binder: &Binder<'_>, kind: RelationKind, if_exists: bool
     for sequence in named.iter().filter(|r| r.sequence.is_some()) {
         super::sequences::check_unused(binder, sequence, &[])?;
     }
+    for index in &named {
+        let of = index.index.as_ref().filter(|of| of.details.constraint.is_some());
+        if let Some(table) = of.and_then(|of| binder.context.catalog.relations.get(&of.table)) {
+            let (name, table) = (&index.name, &table.name);
+            let message = format!("cannot drop index {name} because constraint {name} on table {table} requires it");
+            return Err(Error::user(SqlState::DEPENDENT_OBJECTS, message)
+                .with_hint(format!("You can drop constraint {name} on table {table} instead.")));
+        }
+    }
     with_dependents(binder, kind, &named, notices, cascade)
 }
 
@@ -59,7 +69,6 @@ pub(crate) fn with_dependents(
     }
     let roots: BTreeSet<ObjectId> = named.iter().map(|r| r.id).collect();
     let order = dependents_first(binder, named);
-    super::user_types::check_unused(binder, &order)?;
     let extra: Vec<&Arc<Relation>> = order.iter().filter(|r| !roots.contains(&r.id) && r.index.is_none()).collect();
     if !extra.is_empty() && !cascade {
         let first = &named[0];
@@ -73,11 +82,29 @@ pub(crate) fn with_dependents(
         [one] => notices.push(format!("drop cascades to {} {}", one.kind.name(), one.name)),
         many => notices.push(format!("drop cascades to {} other objects", many.len())),
     }
-    Ok(Bound::Drop(DropRelations { kind, relations: order.iter().map(|r| r.id).collect(), cascade, notices }))
+    Ok(Ddl { notices, ..Ddl::new(format!("DROP {}", kind.name().to_uppercase()), drop_steps(binder, &order, cascade)?) }.into())
+}
+
+/// Drops relations that are listed with their dependents, and with CASCADE the foreign keys of other tables that need them.
+pub(super) fn drop_steps(binder: &Binder<'_>, order: &[Arc<Relation>], cascade: bool) -> Result<Vec<DdlStep>> {
+    super::user_types::check_unused(binder, order)?;
+    let catalog = binder.context.catalog;
+    let is_dropped = |id: ObjectId| order.iter().any(|relation| relation.id == id);
+    let lost = |child: &Relation, key: &ForeignKey| {
+        let parent = catalog.relations.get(&key.parent).filter(|_| !is_dropped(child.id))?;
+        let index =
+            || order.iter().find(|r| r.index.as_ref().is_some_and(|of| of.table == parent.id && of.makes_unique(&key.parent_columns)));
+        let needed = if is_dropped(parent.id) { parent } else { index()? };
+        let is_kept = !is_dropped(parent.id) && constraints::is_unique(catalog, parent, &key.parent_columns, is_dropped);
+        (!is_kept).then(|| format!("{} {}", needed.kind.name(), needed.name))
+    };
+    let mut steps = constraints::without_foreign_keys(binder, cascade, lost)?;
+    steps.extend((!order.is_empty()).then(|| DdlStep::Drop { relations: order.iter().map(|r| r.id).collect(), cascade }));
+    Ok(steps)
 }
 
 /// The relations and all that depends on them, dependents before what they depend on.
-fn dependents_first(binder: &Binder<'_>, roots: &[Arc<Relation>]) -> Vec<Arc<Relation>> {
+pub(super) fn dependents_first(binder: &Binder<'_>, roots: &[Arc<Relation>]) -> Vec<Arc<Relation>> {
     fn visit(binder: &Binder<'_>, relation: &Arc<Relation>, seen: &mut BTreeSet<ObjectId>, order: &mut Vec<Arc<Relation>>) {
         if !seen.insert(relation.id) {
             return;
@@ -111,37 +138,4 @@ fn listing(order: &[Arc<Relation>], roots: &BTreeSet<ObjectId>) -> String {
         lines.push(format!("and {more} other dependencies"));
     }
     lines.join("\n")
-}
-
-/// DROP SCHEMA.
-pub(crate) fn bind_drop_schema(binder: &Binder<'_>, names: &[ObjectName], if_exists: bool, cascade: bool) -> Result<Bound> {
-    let [name] = names else {
-        return Err(Error::unsupported("DROP SCHEMA with several names is not supported").with_hint("Drop them one by one."));
-    };
-    let name = binder.qualified(name)?.name;
-    if name == DEFAULT_SCHEMA || crate::bind::names::SYSTEM_SCHEMAS.contains(&name.as_str()) {
-        return Err(Error::user(
-            SqlState::DEPENDENT_OBJECTS,
-            format!("cannot drop schema {name} because it is required by the database system"),
-        ));
-    }
-    if !binder.schema_exists(&name) {
-        if if_exists {
-            return Ok(Bound::Nothing { tag: "DROP SCHEMA" });
-        }
-        return Err(Error::user(SqlState::INVALID_SCHEMA_NAME, format!("schema \"{name}\" does not exist")));
-    }
-    binder.own(&Object::Schema(name.clone()))?;
-    let inside: Vec<Arc<Relation>> = binder.context.catalog.relations.values().filter(|r| r.schema_name == name).cloned().collect();
-    if let Some(first) = inside.first()
-        && !cascade
-    {
-        return Err(Error::user(SqlState::DEPENDENT_OBJECTS, format!("cannot drop schema {name} because other objects depend on it"))
-            .with_detail(format!("{} {name}.{} depends on schema {name}", first.kind.name(), first.name))
-            .with_hint("Use DROP ... CASCADE to drop the dependent objects too."));
-    }
-    let order = dependents_first(binder, &inside);
-    super::user_types::check_unused(binder, &order)?;
-    let relations = order.iter().map(|r| r.id).collect();
-    Ok(Bound::DropSchema { name, relations })
 }

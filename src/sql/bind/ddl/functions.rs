@@ -3,10 +3,9 @@
 use super::drop;
 use crate::bind::Binder;
 use crate::bind::expr::{Typed, null};
-use crate::bind::names::quoted;
 use crate::bind::query::scope::FromItem;
 use crate::parse::{Tree, fold, parse};
-use crate::statement::{Bound, CreateRelation};
+use crate::statement::{Bound, CreateRelation, Ddl};
 use eddyline_expr::assignment::is_assignable;
 use eddyline_expr::{pg_types, registry};
 use eddyline_protocol::function::{Argument, Function, Returns};
@@ -40,9 +39,11 @@ pub(crate) fn bind_create(binder: &Binder<'_>, create: &ast::CreateFunction) -> 
     if let Some(existing) = &existing
         && create.or_replace
     {
-        let again = super::steps::without_replace(&binder.parsed.text)?;
-        let drop = format!("DROP FUNCTION {}.{}", quoted(&existing.schema_name), of_signature(&existing.name, &function.name));
-        return Ok(Bound::InSteps { statements: vec![drop, again], undo: None, tag: "CREATE FUNCTION" });
+        let mut steps =
+            super::drop::with_dependents(binder, RelationKind::Function, std::slice::from_ref(existing), Vec::new(), false)?.into_steps();
+        let catalog = super::replace::without(binder.context.catalog, &[existing.id]);
+        steps.extend(bind_create(&binder.in_catalog(&catalog), create)?.into_steps());
+        return Ok(Ddl::new("CREATE FUNCTION", steps).into());
     }
     let mut relation = match binder.new_named(&place, RelationKind::Function, false) {
         Ok(Ok(relation)) => relation,
@@ -69,11 +70,6 @@ pub(crate) fn bind_create(binder: &Binder<'_>, create: &ast::CreateFunction) -> 
     relation.function = Some(function);
     let create = CreateRelation { relation, graph: None, exists: false, if_not_exists: false, notices: Vec::new(), sequences: Vec::new() };
     Ok(Bound::CreateRelation(Box::new(create)))
-}
-
-/// A signature as SQL, with the name in quotes.
-fn of_signature(signature: &str, name: &str) -> String {
-    format!("{}{}", quoted(name), signature.strip_prefix(name).unwrap_or_default())
 }
 
 /// What CREATE FUNCTION says.

@@ -1,22 +1,20 @@
-//! CREATE INDEX: a copy of a table that is kept in another order. Queries with an equality on its first columns read it in the table's place.
+//! CREATE INDEX. An index on columns is a copy of its table in another order, which queries read in the table's place.
+//! An expression or partial index holds its keys and the table's key.
 
-use super::create;
-use crate::bind::names::quoted;
+use super::sequences::free_name;
+use super::{constraints, create};
+use crate::bind::names::{Qualified, folded};
 use crate::bind::{Binder, dml};
-use crate::parse::IndexTree;
-use crate::statement::{Bound, CreateRelation};
+use crate::parse::{IndexKeyTree, IndexTree};
+use crate::statement::{Bound, CreateRelation, Ddl, DdlStep};
 use crate::stream;
 use eddyline_protocol::catalog::Index;
-use eddyline_protocol::{Relation, RelationKind};
+use eddyline_protocol::constraint::{IndexDetails, IndexKey, KeyPart};
+use eddyline_protocol::rights::{Object, Right};
+use eddyline_protocol::{Catalog, ColumnDef, Relation, RelationKind};
 use eddyline_types::{Error, Result, SqlState};
-use sqlparser::ast::{Ident, ObjectName, ObjectNamePart, Spanned};
-
-/// The statement that creates an index, whatever the search path.
-pub(crate) fn definition(index: &Relation, of: &Index, table: &Relation) -> String {
-    let columns: Vec<String> = of.columns.iter().map(|c| quoted(&table.columns[*c].name)).collect();
-    let (schema, name) = (quoted(&table.schema_name), quoted(&index.name));
-    format!("CREATE INDEX {name} ON {schema}.{} ({})", quoted(&table.name), columns.join(", "))
-}
+use sqlparser::ast::{self, Spanned};
+use std::sync::Arc;
 
 pub(crate) fn bind_index(binder: &Binder<'_>, tree: &IndexTree) -> Result<Bound> {
     let table = binder.relation(&tree.table)?;
@@ -30,51 +28,105 @@ pub(crate) fn bind_index(binder: &Binder<'_>, tree: &IndexTree) -> Result<Bound>
         let message = format!("\"{}\" has rows that may repeat, which cannot be indexed", table.name);
         return Err(at_table(Error::unsupported(message).with_hint("Let its query GROUP BY a key, or use SELECT DISTINCT.")));
     }
-    let mut columns: Vec<usize> = Vec::new();
-    for column in &tree.columns {
-        let at = |e: Error| e.with_position(column.position);
-        let position = dml::visible_column(&table, &column.name).map_err(at)?;
-        if !create::is_key_type(&table.columns[position].data_type) {
-            return Err(at(Error::unsupported(format!("column \"{}\" has a type that cannot be in an index", column.name))));
-        }
-        if !columns.contains(&position) {
-            columns.push(position);
-        }
+    binder.allow(Right::Create, &Object::Schema(table.schema_name.clone()))?;
+    let existing = tree.name.as_ref().and_then(|name| binder.context.catalog.find_any(&table.schema_name, name));
+    if let Some(existing) = existing.filter(|_| tree.if_not_exists) {
+        return Ok(create::taken(existing));
     }
+    let index = declared(binder, &table, tree, &[])?;
+    if tree.is_unique {
+        return Ok(Ddl::new("CREATE INDEX", vec![DdlStep::Lock(table.id), DdlStep::CreateIndex(Box::new(index))]).into());
+    }
+    Ok(Bound::CreateRelation(Box::new(CreateRelation { if_not_exists: tree.if_not_exists, ..plan_index(&index, &table)? })))
+}
+
+/// The indexes that a table has after some steps.
+pub(super) fn indexes_after<'a>(catalog: &'a Catalog, table: &'a Relation, steps: &'a [DdlStep]) -> impl Iterator<Item = &'a Relation> {
+    let is_dropped = |id| steps.iter().any(|step| matches!(step, DdlStep::Drop { relations, .. } if relations.contains(&id)));
+    let new = steps.iter().filter_map(|step| if let DdlStep::CreateIndex(index) = step { Some(index.as_ref()) } else { None });
+    let kept = catalog.all_indexes(table.id).map(|(index, _)| index.as_ref()).filter(move |index| !is_dropped(index.id));
+    kept.chain(new.filter(|index| index.depends_on == [table.id]))
+}
+
+/// An index without columns and plan; `steps`: those of the statement so far.
+pub(super) fn declared(binder: &Binder<'_>, table: &Relation, tree: &IndexTree, steps: &[DdlStep]) -> Result<Relation> {
+    let catalog = binder.context.catalog;
+    if tree.is_unique {
+        constraints::check_enforceable(catalog, table, "UNIQUE")?;
+    }
+    let keys =
+        tree.keys.iter().map(|key| bind_key(binder, table, key).map_err(|e| e.with_position(key.position))).collect::<Result<Vec<_>>>()?;
+    let predicate = tree.predicate.as_ref().map(|condition| dml::row_condition(binder, table, condition, "WHERE")).transpose()?;
+    let included = tree.included.iter().map(|column| dml::visible_column(table, &column.name)).collect::<Result<_>>()?;
+    let mut columns: Vec<usize> = Vec::new();
+    if predicate.is_none() && keys.iter().all(|key| key.value.column().is_some()) {
+        keys.iter().filter_map(|key| key.value.column()).for_each(|column| columns.extend((!columns.contains(&column)).then_some(column)));
+    }
+    if columns.is_empty() && table.time != Default::default() {
+        return Err(Error::unsupported("an expression or partial index is not supported with a watermark or a retention period"));
+    }
+    let is_own = |relation: &Relation| relation.index.as_ref().is_some_and(|of| of.table == table.id);
+    let is_taken = |name: &str| {
+        catalog.find_any(&table.schema_name, name).is_some_and(|other| !is_own(other))
+            || indexes_after(catalog, table, steps).any(|index| index.name == name)
+            || table.has_primary_key() && table.key_name() == name
+    };
+    if let Some(name) = tree.name.as_ref().filter(|name| is_taken(name)) {
+        return Err(Error::user(SqlState::DUPLICATE_TABLE, format!("relation \"{name}\" already exists")));
+    }
+    let name = tree.name.clone().unwrap_or_else(|| {
+        let parts: Vec<String> = tree.keys.iter().map(|key| key_name(&key.value)).collect();
+        free_name(&table.name, &parts.join("_"), if tree.constraint.is_some() { "key" } else { "idx" }, is_taken)
+    });
+    let is_plain = keys.iter().cloned().eq(columns.iter().copied().map(IndexKey::of_column));
+    let IndexTree { is_unique, are_nulls_equal, constraint, .. } = *tree;
+    let details =
+        IndexDetails { keys: if is_plain { Vec::new() } else { keys }, included, predicate, is_unique, are_nulls_equal, constraint };
     // An index is where its table is.
-    let is_taken = |name: &str| binder.context.catalog.find_any(&table.schema_name, name).is_some();
-    let name = match &tree.name {
-        Some(name) => name.name.clone(),
-        None => {
-            let all: Vec<&str> = tree.columns.iter().map(|c| c.name.as_str()).collect();
-            super::sequences::free_name(&table.name, &all.join("_"), "idx", is_taken)
+    let index = binder.new_relation(Qualified { schema: Some(table.schema_name.clone()), name }, RelationKind::Index);
+    Ok(Relation { index: Some(Index { table: table.id, columns, details }), depends_on: vec![table.id], ..index })
+}
+
+fn key_name(value: &ast::Expr) -> String {
+    match dml::without_parentheses(value) {
+        ast::Expr::Identifier(name) => folded(name),
+        ast::Expr::Function(call) => call.name.0.last().and_then(|part| part.as_ident()).map(folded).unwrap_or_default(),
+        _ => "expr".into(),
+    }
+}
+
+fn bind_key(binder: &Binder<'_>, table: &Relation, tree: &IndexKeyTree) -> Result<IndexKey> {
+    let (value, data_type) = match dml::without_parentheses(&tree.value) {
+        ast::Expr::Identifier(name) => {
+            dml::visible_column(table, &folded(name)).map(|at| (KeyPart::Column(at), table.columns[at].data_type.clone()))?
         }
+        other => dml::index_expr(binder, table, other).map(|expr| (KeyPart::Expression(expr.clone()), expr.expr.data_type))?,
     };
-    let part = |name: &str| ObjectNamePart::Identifier(Ident::with_quote('"', name));
-    let place = ObjectName(vec![part(&table.schema_name), part(&name)]);
-    let mut index = match binder.new_named(&place, RelationKind::Index, tree.if_not_exists)? {
-        Ok(relation) => relation,
-        Err(taken) => return Ok(taken),
+    if !create::is_key_type(&data_type) {
+        return Err(Error::unsupported(format!("column \"{}\" has a type that cannot be in an index", key_name(&tree.value))));
+    }
+    Ok(IndexKey { value, is_descending: tree.is_descending, are_nulls_first: tree.are_nulls_first, class: tree.class.clone() })
+}
+
+/// The columns of an index that has those of its table.
+pub(super) fn mirrored(columns: &[ColumnDef]) -> Vec<ColumnDef> {
+    columns.iter().map(|c| ColumnDef { hidden: c.hidden, nullable: c.nullable, ..ColumnDef::new(&c.name, c.data_type.clone()) }).collect()
+}
+
+/// Plans an index, new or existing, for its table as it is now.
+pub fn plan_index(index: &Relation, table: &Arc<Relation>) -> Result<CreateRelation> {
+    let of = Index { table: table.id, ..index.index.clone().ok_or_else(|| Error::internal("an index was expected"))? };
+    let job = stream::table::plan_index(index, table, &of)?;
+    let relation = Relation {
+        id: crate::statement::NEW_RELATION,
+        columns: if of.is_covering() { mirrored(&table.columns) } else { job.columns },
+        key: job.key,
+        append_only: table.append_only,
+        table: Some(stream::MAIN_TABLE),
+        depends_on: vec![table.id],
+        definition: of.definition(&index.name, table),
+        index: Some(of),
+        ..index.clone()
     };
-    let of = Index { table: table.id, columns };
-    let graph = stream::table::plan_index(&index, &table, &of.columns)?;
-    index.columns = table
-        .columns
-        .iter()
-        .map(|c| eddyline_protocol::ColumnDef {
-            hidden: c.hidden,
-            nullable: c.nullable,
-            ..eddyline_protocol::ColumnDef::new(&c.name, c.data_type.clone())
-        })
-        .collect();
-    index.key = of.columns.iter().copied().chain(table.key.iter().copied().filter(|k| !of.columns.contains(k))).collect();
-    index.append_only = table.append_only;
-    index.table = Some(stream::MAIN_TABLE);
-    index.depends_on = vec![table.id];
-    index.definition = definition(&index, &of, &table);
-    index.index = Some(of);
-    let if_not_exists = tree.if_not_exists;
-    let create =
-        CreateRelation { relation: index, graph: Some(graph), exists: false, if_not_exists, notices: Vec::new(), sequences: Vec::new() };
-    Ok(Bound::CreateRelation(Box::new(create)))
+    Ok(CreateRelation::new(relation, Some(job.graph)))
 }

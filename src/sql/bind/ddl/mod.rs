@@ -1,22 +1,27 @@
 //! Statements that change the catalog.
 
 pub(super) mod alter;
-pub(super) mod alter_checks;
 mod capture;
 mod comments;
+mod constraints;
 pub(super) mod create;
+pub(super) mod create_as;
+pub(super) mod databases;
 pub(super) mod drop;
 pub(super) mod functions;
 pub(super) mod index;
+pub(super) mod like;
 pub(super) mod objects;
+pub(crate) mod qualify;
 pub(super) mod rename;
 pub(super) mod replace;
 pub(super) mod roles;
+pub(super) mod schemas;
 pub(super) mod secrets;
 pub(super) mod sequences;
 mod sinks;
-pub(super) mod steps;
 pub(super) mod temporary;
 mod time;
+pub(super) mod truncate;
 pub(super) mod user_types;
 mod zones;

@@ -3,7 +3,7 @@
 use crate::bind::Binder;
 use crate::bind::names::quoted;
 use crate::parse::ObjectTree;
-use crate::statement::Bound;
+use crate::statement::{Bound, Ddl};
 use eddyline_protocol::catalog::{CatalogChange, Connection, secret_name};
 use eddyline_protocol::rights::{Object, Right};
 use eddyline_protocol::{ConnectorSpec, Relation, RelationKind};
@@ -12,7 +12,7 @@ use sqlparser::ast::ObjectName;
 use std::collections::BTreeMap;
 
 pub(crate) fn bind_object(binder: &Binder<'_>, tree: &ObjectTree) -> Result<Bound> {
-    let change = |change, tag, lenient| Ok(Bound::ChangeCatalog { change: Box::new(change), tag, lenient });
+    let change = |change, tag, lenient| Ok(Ddl::of_change(tag, change, lenient).into());
     match tree {
         ObjectTree::SetSecret { name, value, replace, if_not_exists } => {
             let (name, value) = (name.clone(), value.clone());
@@ -29,6 +29,9 @@ pub(crate) fn bind_object(binder: &Binder<'_>, tree: &ObjectTree) -> Result<Boun
         ObjectTree::Drop { secret: true, name, if_exists } => change(CatalogChange::DropSecret(name.clone()), "DROP SECRET", *if_exists),
         ObjectTree::Drop { secret: false, name, if_exists } => {
             change(CatalogChange::DropConnection(name.clone()), "DROP CONNECTION", *if_exists)
+        }
+        ObjectTree::ConstraintComment { table, constraint, text } => {
+            super::comments::on_constraint(binder, table, constraint, text.as_deref())
         }
         ObjectTree::Comment { kind, name, text } => super::comments::bind_comment(binder, *kind, name, text.as_deref()),
         ObjectTree::CreateSequence { name, options, if_not_exists } => super::sequences::bind_create(binder, name, options, *if_not_exists),
@@ -52,6 +55,7 @@ pub(crate) fn bind_object(binder: &Binder<'_>, tree: &ObjectTree) -> Result<Boun
         ObjectTree::CreateIndex(tree) => super::index::bind_index(binder, tree),
         ObjectTree::AlterTable(tree) => super::alter::bind_alter(binder, tree),
         ObjectTree::Rename { name, new, if_exists } => super::rename::bind_rename(binder, name, new, *if_exists),
+        ObjectTree::Swap { name, other } => super::rename::bind_swap(binder, name, other),
         ObjectTree::Parallelism { name, shards, if_exists } => set_parallelism(binder, name, *shards as u32, *if_exists),
         ObjectTree::BackUp { name } => Ok(Bound::BackUp { name: name.clone() }),
         ObjectTree::DropBackup { name } => Ok(Bound::DropBackup { name: name.clone() }),
@@ -77,7 +81,7 @@ fn set_parallelism(binder: &Binder<'_>, name: &ObjectName, shards: u32, if_exist
         return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("{} \"{}\" has no shards", relation.kind.name(), relation.name)));
     }
     let change = CatalogChange::SetParallelism { relation: relation.id, shards };
-    Ok(Bound::ChangeCatalog { change: Box::new(change), tag: TAG, lenient: false })
+    Ok(Ddl::of_change(TAG, change, false).into())
 }
 
 /// The connector of a relation that a statement calls one of this kind.
@@ -109,7 +113,7 @@ fn configure(binder: &Binder<'_>, kind: RelationKind, name: &ObjectName, changes
     };
     let definition = format!("{};\n{}", relation.definition, super::secrets::definition(kind, &binder.parsed.text));
     let change = CatalogChange::Configure { relation: relation.id, options, definition };
-    Ok(Bound::ChangeCatalog { change: Box::new(change), tag, lenient: false })
+    Ok(Ddl::of_change(tag, change, false).into())
 }
 
 /// Undecodable messages of a source or table once more, into a table that takes them now.

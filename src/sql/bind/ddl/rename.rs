@@ -1,12 +1,13 @@
 //! ALTER ... RENAME TO. Whoever reads the relation knows it by its number, but its text names it: the texts are written anew where the name stands.
 
+use super::sequences;
 use crate::bind::Binder;
 use crate::bind::names::quoted;
 use crate::parse::{ObjectTree, Tree, fold, parse, walk};
-use crate::statement::Bound;
-use eddyline_protocol::Relation;
+use crate::statement::{Bound, Ddl, DdlStep};
 use eddyline_protocol::catalog::CatalogChange;
-use eddyline_types::{Error, Result, SqlState};
+use eddyline_protocol::{Catalog, ColumnDef, Relation};
+use eddyline_types::{Error, ObjectId, Result, SqlState};
 use sqlparser::ast::{self, Ident, ObjectName, TableFactor, Visitor};
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -18,15 +19,68 @@ pub(crate) fn bind_rename(binder: &Binder<'_>, name: &ObjectName, new: &str, if_
         Err(e) if if_exists && e.sqlstate() == SqlState::UNDEFINED_TABLE => return Ok(Bound::Nothing { tag: TAG }),
         Err(e) => return Err(e),
     };
-    if binder.context.catalog.find_any(&relation.schema_name, new).is_some() {
+    let mut catalog = binder.context.catalog.clone();
+    let mut steps = renaming(&mut catalog, relation.id, new)?;
+    if relation.sequence.is_some() {
+        steps.extend(following_sequence(binder, &relation, new));
+    }
+    Ok(Ddl::new(
+        format!(
+            "ALTER {}",
+            if relation.index.is_some() || relation.sequence.is_some() { relation.kind.name().to_uppercase() } else { "TABLE".into() }
+        ),
+        steps,
+    )
+    .into())
+}
+
+/// `ALTER .. SWAP WITH`: two relations exchange their names. What reads one of them goes on reading it.
+pub(crate) fn bind_swap(binder: &Binder<'_>, name: &ObjectName, other: &ObjectName) -> Result<Bound> {
+    let (first, second) = (binder.relation(name)?, binder.relation(other)?);
+    if first.id == second.id || first.kind != second.kind || first.schema_name != second.schema_name || first.sequence.is_some() {
+        return Err(Error::user(
+            SqlState::WRONG_OBJECT_TYPE,
+            "SWAP WITH needs two tables, views, sources or sinks of one kind in one schema",
+        ));
+    }
+    let (mut catalog, mut steps) = (binder.context.catalog.clone(), Vec::new());
+    for (id, new) in [(first.id, &format!("swap {}", first.id)), (second.id, &first.name), (first.id, &second.name)] {
+        steps.extend(renaming(&mut catalog, id, new)?);
+    }
+    Ok(Ddl::new(format!("ALTER {}", first.kind.name().to_uppercase()), steps).into())
+}
+
+/// The steps that rename a relation. They are applied to `catalog`.
+pub(super) fn renaming(catalog: &mut Catalog, id: ObjectId, new: &str) -> Result<Vec<DdlStep>> {
+    let relation = catalog.relations.get(&id).cloned().ok_or_else(|| Error::internal("a relation is missing"))?;
+    if catalog.find_any(&relation.schema_name, new).is_some() {
         return Err(Error::user(SqlState::DUPLICATE_TABLE, format!("relation \"{new}\" already exists")));
     }
-    let mut texts = vec![(relation.id, relation.query.clone(), with_own_name(&relation.definition, new)?)];
-    for reader in binder.context.catalog.dependents(relation.id) {
-        texts.push(reading(reader, &relation, new)?);
+    let indexed = relation.index.as_ref().and_then(|of| Some(of.definition(new, catalog.relations.get(&of.table)?)));
+    let own = indexed.map_or_else(|| with_own_name(&relation.definition, new), Ok)?;
+    let readers = catalog.dependents(id).map(|reader| reading(reader, &relation, new));
+    let texts = std::iter::once(Ok((id, relation.query.clone(), own))).chain(readers).collect::<Result<Vec<_>>>()?;
+    for (of, query, definition) in &texts {
+        if let Some(known) = catalog.relations.get_mut(of).map(Arc::make_mut) {
+            (known.query, known.definition) = (query.clone(), definition.clone());
+            if *of == id {
+                new.clone_into(&mut known.name);
+            }
+        }
     }
-    let change = CatalogChange::Rename { relation: relation.id, name: new.to_owned(), texts };
-    Ok(Bound::ChangeCatalog { change: Box::new(change), tag: TAG, lenient: false })
+    Ok(vec![DdlStep::Change(CatalogChange::Rename { relation: id, name: new.to_owned(), texts })])
+}
+
+/// Defaults name their sequences.
+fn following_sequence(binder: &Binder<'_>, sequence: &Relation, new: &str) -> Vec<DdlStep> {
+    let is_numbered = |column: &ColumnDef| sequences::of_default(binder, column).ok().flatten().is_some_and(|of| of.id == sequence.id);
+    let tables = binder.context.catalog.relations.values().filter(|table| table.columns.iter().any(is_numbered));
+    let follow = |old: &Arc<Relation>| {
+        let mut table = Relation::clone(old);
+        table.columns.iter_mut().filter(|c| is_numbered(c)).for_each(|c| c.default = Some(sequences::next_of(&sequence.schema_name, new)));
+        super::constraints::redefined(old, table)
+    };
+    tables.map(follow).collect()
 }
 
 /// The definition of a relation that has another name now.
@@ -38,7 +92,7 @@ fn with_own_name(definition: &str, new: &str) -> Result<String> {
         Tree::CreateView(tree) => Some(&tree.name),
         Tree::Object(object) => match object.as_ref() {
             ObjectTree::AlterTable(tree) => Some(&tree.name),
-            ObjectTree::Configure { name, .. } => Some(name),
+            ObjectTree::Configure { name, .. } | ObjectTree::CreateSequence { name, .. } => Some(name),
             _ => None,
         },
         _ => None,
@@ -49,14 +103,14 @@ fn with_own_name(definition: &str, new: &str) -> Result<String> {
 }
 
 /// The texts of a relation that reads the one with another name.
-fn reading(reader: &Arc<Relation>, old: &Relation, new: &str) -> Result<(eddyline_types::ObjectId, Option<String>, String)> {
+fn reading(reader: &Arc<Relation>, old: &Relation, new: &str) -> Result<(ObjectId, Option<String>, String)> {
     if reader.function.is_some() {
         let message = format!("cannot rename {} {}: function {} names it", old.kind.name(), old.name, reader.name);
         return Err(Error::user(SqlState::DEPENDENT_OBJECTS, message).with_hint("Drop the function, and create it with the new name."));
     }
     if let Some(of) = &reader.index {
         let table = Relation { name: new.to_owned(), ..old.clone() };
-        return Ok((reader.id, None, super::index::definition(reader, of, &table)));
+        return Ok((reader.id, None, of.definition(&reader.name, &table)));
     }
     let parsed = parse(&reader.definition)?;
     let sink = parsed.first().and_then(|p| if let Tree::Create(tree) = &p.tree { Some((p, tree)) } else { None });

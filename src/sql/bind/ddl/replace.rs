@@ -3,7 +3,7 @@
 use super::create;
 use crate::bind::Binder;
 use crate::parse::CreateViewTree;
-use crate::statement::{Bound, Replace};
+use crate::statement::{Bound, Ddl, DdlStep, Replace, Successor};
 use eddyline_protocol::{Catalog, Relation, RelationKind};
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 use std::collections::BTreeSet;
@@ -16,20 +16,25 @@ pub(crate) fn bind_replace(binder: &Binder<'_>, tree: &CreateViewTree, existing:
     if !tree.materialized {
         create::check_kept_columns(binder, tree, existing)?;
     }
-    let with_readers = with_readers(binder.context.catalog, existing.id);
-    for reader in with_readers.iter().filter_map(|id| binder.context.catalog.relations.get(id)) {
+    let relations = rebuilt_with(binder, existing, "replace")?;
+    // What is wrong with it is said before anything begins.
+    binder.in_catalog(&without(binder.context.catalog, &relations)).bind()?;
+    let replace = Replace { relations, successor: Successor::View(Box::new(binder.parsed.clone())) };
+    Ok(Ddl::new(format!("CREATE {}", kind.name().to_uppercase()), vec![DdlStep::Replace(Box::new(replace))]).into())
+}
+
+/// A relation and all that is built anew with it.
+pub(super) fn rebuilt_with(binder: &Binder<'_>, existing: &Relation, verb: &str) -> Result<Vec<ObjectId>> {
+    let all = with_readers(binder.context.catalog, existing.id);
+    for reader in all.iter().filter_map(|id| binder.context.catalog.relations.get(id)) {
         if matches!(reader.kind, RelationKind::Sink | RelationKind::Function) {
-            let message = format!("cannot replace {} {}: {} {} reads it", kind.name(), existing.name, reader.kind.name(), reader.name);
+            let message =
+                format!("cannot {verb} {} {}: {} {} reads it", existing.kind.name(), existing.name, reader.kind.name(), reader.name);
             let hint = "A sink would be told everything again. Drop it first, then create it anew.";
             return Err(Error::user(SqlState::DEPENDENT_OBJECTS, message).with_hint(hint));
         }
     }
-    let statement = super::steps::without_replace(&binder.parsed.text)?;
-    // What is wrong with it is said before anything begins.
-    let staged = without(binder.context.catalog, &with_readers);
-    let again = crate::parse::parse(&binder.parsed.text)?.pop().ok_or_else(|| Error::internal("an empty statement"))?;
-    crate::bind(&again, &crate::statement::BindContext { catalog: &staged, ..binder.context }, &[])?;
-    Ok(Bound::Replace(Box::new(Replace { statement: Some(statement), relations: with_readers, kind })))
+    Ok(all)
 }
 
 /// A relation and all that reads it, in the order in which they were made.

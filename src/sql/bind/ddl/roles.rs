@@ -3,7 +3,7 @@
 use crate::bind::Binder;
 use crate::bind::utility::session::constant;
 use crate::parse::{RoleTree, SaidOfRole};
-use crate::statement::{Bound, CreateToken, SetRole};
+use crate::statement::{Bound, CreateToken, Ddl, SetRole};
 use datafusion::common::ScalarValue;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_types::{Error, Result, SqlState};
@@ -46,7 +46,7 @@ pub(crate) fn bind_role(binder: &Binder<'_>, tree: &RoleTree) -> Result<Bound> {
             if names.is_empty() {
                 return Ok(Bound::Nothing { tag: "DROP ROLE" });
             }
-            Ok(Bound::ChangeCatalog { change: Box::new(CatalogChange::DropRoles(names)), tag: "DROP ROLE", lenient: false })
+            Ok(Ddl::of_change("DROP ROLE", CatalogChange::DropRoles(names), false).into())
         }
         RoleTree::CreateToken { name, user, valid_until } => {
             let user = user.as_ref().map_or_else(|| binder.context.user.to_owned(), |user| role_name(binder, user));
@@ -54,7 +54,7 @@ pub(crate) fn bind_role(binder: &Binder<'_>, tree: &RoleTree) -> Result<Bound> {
             Ok(Bound::CreateToken(Box::new(CreateToken { name: name.clone(), user, expires_ms })))
         }
         RoleTree::DropToken { name, if_exists } => {
-            Ok(Bound::ChangeCatalog { change: Box::new(CatalogChange::DropToken(name.clone())), tag: "DROP TOKEN", lenient: *if_exists })
+            Ok(Ddl::of_change("DROP TOKEN", CatalogChange::DropToken(name.clone()), *if_exists).into())
         }
     }
 }

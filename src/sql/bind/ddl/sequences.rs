@@ -1,8 +1,9 @@
 //! Sequences, and the columns that take their numbers from one.
 
+use crate::bind::names::Qualified;
 use crate::bind::{Binder, dml, types};
-use crate::parse::{CreateTree, SequenceOptions};
-use crate::statement::{Bound, CreateRelation};
+use crate::parse::{CreateTree, Numbered, SequenceOptions};
+use crate::statement::{Bound, CreateRelation, Ddl};
 use arrow::datatypes::DataType;
 use eddyline_protocol::catalog::{CatalogChange, DEFAULT_SCHEMA, Identity};
 use eddyline_protocol::sequence::Sequence;
@@ -110,7 +111,7 @@ pub(crate) fn bind_alter(binder: &Binder<'_>, name: &ObjectName, options: &Seque
         to.owner = owner;
     }
     let change = CatalogChange::SetSequence { relation: relation.id, from: Box::new(from.clone()), to: Box::new(to) };
-    Ok(Bound::ChangeCatalog { change: Box::new(change), tag: TAG, lenient: false })
+    Ok(Ddl::of_change(TAG, change, false).into())
 }
 
 /// The table and column of OWNED BY; `Some(None)`: nobody's.
@@ -132,29 +133,41 @@ pub(crate) fn of_columns(binder: &Binder<'_>, tree: &CreateTree, table: &mut Rel
     let mut sequences: Vec<Relation> = Vec::new();
     for (position, column) in tree.columns.iter().enumerate() {
         let Some(numbered) = &column.numbered else { continue };
-        let at = |e: Error| e.with_position(column.name.position);
-        let definition_of = &mut table.columns[position];
-        if definition_of.default.is_some() || definition_of.generated.is_some() {
-            let message = format!("multiple default values specified for column \"{}\" of table \"{}\"", column.name.name, table.name);
-            return Err(at(Error::user(SqlState::SYNTAX_ERROR, message)));
-        }
-        if !matches!(definition_of.data_type, DataType::Int16 | DataType::Int32 | DataType::Int64) {
-            return Err(at(invalid("identity column type must be smallint, integer, or bigint".into())));
-        }
-        let mut sequence = defined(&numbered.options, None, definition_of.data_type.clone()).map_err(at)?;
-        sequence.owner = Some((table.id, column.name.name.clone()));
-        let is_taken =
-            |name: &str| binder.context.catalog.find_any(&table.schema_name, name).is_some() || sequences.iter().any(|s| s.name == name);
-        let name = free_name(&table.name, &column.name.name, "seq", is_taken);
-        definition_of.nullable = false;
-        definition_of.identity = numbered.identity;
-        definition_of.default = Some(next_of(&table.schema_name, &name));
-        let definition = definition(&quoted(&name), &sequence);
-        let (columns, key, depends_on) = (Vec::new(), Vec::new(), Vec::new());
-        let sequence = Some(sequence);
-        sequences.push(Relation { name, kind: RelationKind::Sequence, columns, key, depends_on, definition, sequence, ..table.clone() });
+        let sequence = of_column(binder, table, position, numbered, &sequences).map_err(|e| e.with_position(column.name.position))?;
+        table.columns[position].nullable = false;
+        sequences.push(sequence);
     }
     Ok(sequences)
+}
+
+/// The sequence of one column, which gets its default; `others`: those that the statement creates too.
+pub(super) fn of_column(
+    binder: &Binder<'_>,
+    table: &mut Relation,
+    position: usize,
+    numbered: &Numbered,
+    others: &[Relation],
+) -> Result<Relation> {
+    let column = &mut table.columns[position];
+    if column.default.is_some() || column.generated.is_some() {
+        let message = format!("multiple default values specified for column \"{}\" of table \"{}\"", column.name, table.name);
+        return Err(Error::user(SqlState::SYNTAX_ERROR, message));
+    }
+    if !matches!(column.data_type, DataType::Int16 | DataType::Int32 | DataType::Int64) {
+        return Err(invalid("identity column type must be smallint, integer, or bigint".into()));
+    }
+    let mut sequence = defined(&numbered.options, None, column.data_type.clone())?;
+    sequence.owner = Some((table.id, column.name.clone()));
+    let is_taken =
+        |name: &str| binder.context.catalog.find_any(&table.schema_name, name).is_some() || others.iter().any(|s| s.name == name);
+    let name = match &numbered.options.name {
+        Some(name) => binder.qualified(name)?.name,
+        None => free_name(&table.name, &column.name, "seq", is_taken),
+    };
+    (column.identity, column.default) = (numbered.identity, Some(next_of(&table.schema_name, &name)));
+    let definition = definition(&quoted(&name), &sequence);
+    let relation = binder.new_relation(Qualified { schema: Some(table.schema_name.clone()), name }, RelationKind::Sequence);
+    Ok(Relation { definition, sequence: Some(sequence), owner: table.owner.clone(), ..relation })
 }
 
 /// `table_column_seq` (or another word), shortened as Postgres does, with a number if that is taken.
@@ -168,7 +181,7 @@ pub(crate) fn free_name(table: &str, column: &str, what: &str, is_taken: impl Fn
             let last = longer.char_indices().last().map_or(0, |(at, _)| at);
             *longer = &longer[..last];
         }
-        let name = format!("{first}_{second}{end}");
+        let name = if column.is_empty() { format!("{first}{end}") } else { format!("{first}_{second}{end}") };
         if !is_taken(&name) {
             return name;
         }
@@ -181,6 +194,17 @@ fn quoted(name: &str) -> String {
     let is_plain = name.starts_with(|c: char| c.is_ascii_lowercase() || c == '_')
         && name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_');
     if is_plain { name.to_owned() } else { format!("\"{}\"", name.replace('"', "\"\"")) }
+}
+
+/// Rows are numbered after their other defaults are computed, so `currval` there would give the number of an earlier statement.
+pub(super) fn check_defaults(binder: &Binder<'_>, columns: &[ColumnDef]) -> Result<()> {
+    let defaults = || columns.iter().filter_map(|column| column.default.as_deref());
+    for sequence in columns.iter().filter_map(|column| of_default(binder, column).ok().flatten()) {
+        if defaults().any(|text| text.contains("currval") && text.contains(&format!("{}'", sequence.name))) {
+            return Err(Error::unsupported("a DEFAULT with currval of a sequence that numbers the same table is not supported"));
+        }
+    }
+    Ok(())
 }
 
 /// The default of a column that a sequence numbers.

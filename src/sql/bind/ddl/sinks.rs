@@ -89,6 +89,14 @@ fn into_table(binder: &Binder<'_>, name: &ObjectName, named: &[Named], planned: 
         let message = format!("a sink into table \"{}\" cannot read what depends on that table", table.name);
         return Err(Error::user(SqlState::INVALID_OBJECT_DEFINITION, message).with_detail("Its rows would go round for ever."));
     }
+    let catalog = binder.context.catalog;
+    let has_keys = catalog.unique_indexes(table.id).next().is_some() || catalog.referencing(table.id).next().is_some();
+    if has_keys
+        || !table.rules.foreign_keys.is_empty()
+        || table.rules.on_duplicate == Some(eddyline_protocol::constraint::OnDuplicate::Error)
+    {
+        return Err(Error::unsupported("a sink into a table with UNIQUE, foreign keys or ON CONFLICT ERROR is not supported"));
+    }
     binder.reads.borrow_mut().insert(table.id);
     let columns = target_columns(&table, named, planned.names.len())?;
     for (field, column) in planned.output().fields().iter().zip(columns.iter().map(|at| &table.columns[*at])) {

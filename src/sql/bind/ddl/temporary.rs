@@ -1,8 +1,8 @@
-//! CREATE TEMPORARY TABLE: a table in a schema of its session, which comes with the first one and goes with the session.
+//! CREATE TEMPORARY TABLE and VIEW: a relation in a schema of its session, which comes with the first one and goes with the session.
 
 use crate::bind::Binder;
-use crate::parse::CreateTree;
-use crate::statement::Bound;
+use crate::parse::{CreateTree, CreateViewTree};
+use crate::statement::{Bound, Ddl, DdlStep};
 use eddyline_protocol::catalog::TEMPORARY;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{Ident, ObjectName, ObjectNamePart};
@@ -23,17 +23,51 @@ pub(crate) fn is_temporary(schema: &str) -> bool {
 }
 
 pub(crate) fn bind_table(binder: &Binder<'_>, tree: &CreateTree) -> Result<Bound> {
-    let (name, schema) = (binder.qualified(&tree.name)?, binder.context.temporary);
+    let bound =
+        in_own_schema(binder, &tree.name, |binder, name| binder.bind_create(&CreateTree { name, temporary: false, ..tree.clone() }))?;
+    if !tree.is_dropped_at_commit {
+        return Ok(bound);
+    }
+    let mut ddl =
+        as_steps(bound).map_err(|_| Error::unsupported("ON COMMIT DROP for a table without declared columns is not supported"))?;
+    ddl.steps.push(DdlStep::DropAtCommit);
+    Ok(ddl.into())
+}
+
+pub(crate) fn bind_view(binder: &Binder<'_>, tree: &CreateViewTree) -> Result<Bound> {
+    in_own_schema(binder, &tree.name, |binder, name| super::create::bind_view(binder, &CreateViewTree { name, ..tree.clone() }))
+}
+
+/// An error: its columns have yet to be looked up.
+fn as_steps(bound: Bound) -> std::result::Result<Ddl, Box<Bound>> {
+    match bound {
+        Bound::Ddl(ddl) => Ok(*ddl),
+        Bound::CreateRelation(create) => {
+            Ok(Ddl::new(format!("CREATE {}", create.relation.kind.name().to_uppercase()), vec![DdlStep::Create(create)]))
+        }
+        other => Err(Box::new(other)),
+    }
+}
+
+fn in_own_schema(binder: &Binder<'_>, name: &ObjectName, bind: impl Fn(&Binder<'_>, ObjectName) -> Result<Bound>) -> Result<Bound> {
+    let (name, schema) = (binder.qualified(name)?, binder.context.temporary);
     if name.schema.as_ref().is_some_and(|s| binder.schema_named(s) != schema) {
         let message = "cannot create temporary relation in non-temporary schema";
         return Err(Error::user(SqlState::INVALID_TABLE_DEFINITION, message));
     }
-    if !binder.schema_exists(schema) {
-        let statements = vec![format!("CREATE SCHEMA \"{schema}\""), binder.parsed.text.clone()];
-        let tag = if tree.query.is_some() { "SELECT" } else { "CREATE TABLE" };
-        return Ok(Bound::InSteps { statements, undo: None, tag });
-    }
     let part = |name: &str| ObjectNamePart::Identifier(Ident::with_quote('"', name));
     let place = ObjectName(vec![part(schema), part(&name.name)]);
-    binder.bind_create(&CreateTree { name: place, temporary: false, ..tree.clone() })
+    if binder.schema_exists(schema) {
+        return bind(binder, place);
+    }
+    let mut catalog = binder.context.catalog.clone();
+    catalog.schemas.push(schema.to_owned());
+    catalog.schema_owners.insert(schema.to_owned(), binder.context.user.to_owned());
+    Ok(as_steps(bind(&binder.in_catalog(&catalog), place)?).map_or_else(
+        |other| *other,
+        |mut ddl| {
+            ddl.steps.splice(..0, super::schemas::creation(binder, schema, None));
+            ddl.into()
+        },
+    ))
 }

@@ -4,6 +4,7 @@ use crate::Bound;
 use crate::bind::names::{folded, quoted};
 use crate::bind::query::{refuse, unsupported};
 use crate::bind::{Binder, declared};
+use crate::statement::Ddl;
 use arrow::datatypes::DataType;
 use eddyline_protocol::catalog::{CatalogChange, DEFAULT_SCHEMA};
 use eddyline_protocol::declared::DeclaredType;
@@ -86,7 +87,7 @@ pub(crate) fn bind_alter(binder: &Binder<'_>, alter: &ast::AlterType) -> Result<
         Some(Position::After(previous)) => find(&previous.value)? + 1,
     };
     labels.insert(at, value.value.clone());
-    Ok(Bound::ChangeCatalog { change: Box::new(CatalogChange::AddLabel { relation, labels: checked(labels)? }), tag: TAG, lenient: false })
+    Ok(Ddl::of_change(TAG, CatalogChange::AddLabel { relation, labels: checked(labels)? }, false).into())
 }
 
 /// Refuses to drop a type while a column of a remaining relation has it.

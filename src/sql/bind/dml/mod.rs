@@ -7,6 +7,7 @@ mod columns;
 mod conflict;
 pub(super) mod copy;
 mod insert;
+mod maintenance;
 mod merge;
 mod returning;
 pub(super) mod rows;
@@ -16,6 +17,7 @@ mod update;
 pub(crate) use columns::{
     add_generated, check_width, column_position, default_expr, insert_targets, parse_expr, stored_default, visible_column,
 };
+pub(crate) use maintenance::{converted_rows, delete_all, fill_new_columns, index_expr, row_condition, without_parentheses};
 
 use super::Binder;
 use super::query::scope::NameScope;
@@ -39,7 +41,8 @@ pub(crate) struct Modification {
     /// The new row, the old one, or both.
     values: Vec<Expr>,
     numbered: Vec<(usize, ObjectId)>,
-    conflict: Option<ConflictAction>,
+    /// With the arbiters.
+    conflict: Option<(Vec<ObjectId>, ConflictAction)>,
     returning: Option<Returning>,
     /// The tables and columns of FROM or USING.
     others: Option<NameScope>,
@@ -70,8 +73,9 @@ impl Modification {
             parameters: parameters.to_vec(),
             returning,
             reads: binder.reads.borrow().iter().copied().collect(),
-            conflict: conflict.map(|action| action.encode(parameters)).transpose()?,
+            conflict: conflict.map(|(arbiters, action)| action.encode(arbiters, parameters)).transpose()?,
             numbered,
+            locking: Vec::new(),
         })
     }
 }
@@ -111,9 +115,10 @@ pub(super) fn bind_modifying(binder: &Binder<'_>, statement: &Statement) -> Resu
         }
     };
     let mut steps = steps.into_iter().map(finish).collect::<Result<Vec<_>>>()?;
+    let locking = super::query::locked_rows(binder, &parameters)?;
     let is_simple = steps.len() == 1 && result.is_none();
     if let Some(CompoundStep::Modify(dml)) = steps.pop_if(|step| is_simple && matches!(step, CompoundStep::Modify(_))) {
-        return Ok(Bound::Dml(dml));
+        return Ok(Bound::Dml(Box::new(Dml { locking, ..*dml })));
     }
     let command = match main {
         Statement::Insert(_) => "INSERT",
@@ -124,7 +129,7 @@ pub(super) fn bind_modifying(binder: &Binder<'_>, statement: &Statement) -> Resu
     };
     let result = result.map(|rows| binder.planned(rows, Vec::new()).map(|planned| planned.returned(binder.context.catalog))).transpose()?;
     let reads = binder.reads.borrow().iter().copied().collect();
-    Ok(Bound::Compound(Box::new(Compound { steps, counted_from, command, result, parameters, reads })))
+    Ok(Bound::Compound(Box::new(Compound { steps, counted_from, command, result, parameters, locking, reads })))
 }
 
 impl QueryBinder<'_> {

@@ -48,7 +48,8 @@ impl QueryBinder<'_> {
         is_alone: bool,
     ) -> Result<Option<RowSet>> {
         let relation = change.relation.clone();
-        let changed = self.stored(&relation, name, false)?;
+        let mut changed = self.stored(&relation, name, false)?;
+        changed.scope.tables[0].schema = (name == relation.name).then(|| relation.schema_name.clone());
         let before = (self.levels.len(), self.ctes.len(), self.nesting);
         let own = self.list_over(&changed, list);
         let has_star = list.iter().any(|item| matches!(item, SelectItem::Wildcard(_)));

@@ -16,6 +16,7 @@ use eddyline_expr::operators::types::{beside, common_type};
 use eddyline_expr::pg_types::{NUMERIC, TIMESTAMP};
 use eddyline_expr::{casts, pg_types};
 use eddyline_protocol::ColumnDef;
+use eddyline_types::text_style::{self, TextStyle};
 use eddyline_types::time_zone::labelled;
 use eddyline_types::value_parse::{has_bounds, is_not_finite};
 use eddyline_types::{Error, Result, SqlState};
@@ -82,6 +83,13 @@ impl QueryBinder<'_> {
             _ if to.is_string() => self.displayed(value)?,
             _ => value,
         };
+        if *to == DataType::Utf8 && !self.binder.for_view {
+            let settings = text_style::SETTINGS.map(|name| self.binder.context.settings.get(name).map_or("", String::as_str));
+            if TextStyle::parse(settings).changes(&value.ty) {
+                let args = [self.in_session_zone(value)?.expr].into_iter().chain(settings.map(|setting| Typed::literal(setting).expr));
+                return Ok(Typed::new(internal("eddy_styled", args.collect()), DataType::Utf8));
+            }
+        }
         let Some(zone) = self.binder.zone.clone() else { return plain_cast(value, to) };
         let shifted = |binder: &mut Self, value: Typed| binder.call("timezone", vec![Typed::literal(&*zone), value]);
         let value = match (&value.ty, to) {

@@ -22,7 +22,7 @@ pub(super) use aggregates::aggregate_call;
 pub(super) use calls::{call_syntax, plain_arguments};
 pub(super) use enums::{order_key, ranked_type};
 pub(super) use sql_functions::FunctionFrame;
-pub(super) use subqueries::opaque;
+pub(crate) use subqueries::opaque;
 pub(super) use value::{Flavor, Typed, constant, equality_key, null, sort_key, when};
 pub(crate) use value::{pack, unpack};
 
@@ -36,6 +36,14 @@ use sqlparser::ast::{self, CastKind, CeilFloorKind, DateTimeField, Expr as Sql, 
 
 /// Collations that order by code point, as all text does here.
 const BINARY_COLLATIONS: [&str; 6] = ["default", "C", "POSIX", "ucs_basic", "C.utf8", "C.UTF-8"];
+
+/// Refuses a collation that does not order by code point.
+pub(crate) fn check_collation(name: &str) -> Result<()> {
+    if BINARY_COLLATIONS.contains(&name) {
+        return Ok(());
+    }
+    Err(unsupported(format!("collation \"{name}\"")).with_hint("Text is ordered by code point, as with COLLATE \"C\"."))
+}
 
 impl QueryBinder<'_> {
     pub fn expr(&mut self, expr: &Sql) -> Result<Typed> {
@@ -79,12 +87,7 @@ impl QueryBinder<'_> {
                 let list = array.then(|| ast::DataType::Array(ast::ArrayElemTypeDef::SquareBracket(Box::new(data_type.clone()), None)));
                 self.cast_syntax(kind, expr, list.as_ref().unwrap_or(data_type))
             }
-            Sql::Collate { expr, collation } => match path(collation)?.pop().unwrap_or_default() {
-                name if BINARY_COLLATIONS.contains(&name.as_str()) => self.expr(expr),
-                name => {
-                    Err(unsupported(format!("collation \"{name}\"")).with_hint("Text is ordered by code point, as with COLLATE \"C\"."))
-                }
-            },
+            Sql::Collate { expr, collation } => check_collation(&path(collation)?.pop().unwrap_or_default()).and_then(|()| self.expr(expr)),
             Sql::IsTrue(inner) => Ok(Typed::boolean(self.condition(inner, "IS TRUE")?.is_true())),
             Sql::IsNotTrue(inner) => Ok(Typed::boolean(self.condition(inner, "IS NOT TRUE")?.is_not_true())),
             Sql::IsFalse(inner) => Ok(Typed::boolean(self.condition(inner, "IS FALSE")?.is_false())),

@@ -50,6 +50,14 @@ impl QueryBinder<'_> {
                     vec![("key".into(), self.call("jsonb_object_keys", take(args))?), ("value".into(), self.elements("value", values)?)];
                 return self.row(columns).map(Some);
             }
+            "pg_options_to_table" if args.len() == 1 => {
+                let (option, sign) = (self.elements(name, args.remove(0))?, Typed::literal("="));
+                let end =
+                    self.call("strpos", vec![option.clone(), sign.clone()]).and_then(|at| self.operator("+", at, Typed::literal(1)))?;
+                let key = self.call("split_part", vec![option.clone(), sign, Typed::literal(1)])?;
+                let columns = vec![("option_name".into(), key), ("option_value".into(), self.call("substr", vec![option, end])?)];
+                return self.row(columns).map(Some);
+            }
             "jsonb_populate_recordset" | "json_populate_recordset" if args.len() == 2 => {
                 let object = self.call("jsonb_array_elements", vec![args.remove(1)])?;
                 return self.populated(args.remove(0), object).map(Some);

@@ -1,10 +1,7 @@
-//! Queries of clients about the server: over `pg_catalog`, with functions that only Postgres has.
-//!
-//! They are bound like every query. One that asks for parts of the catalog that are missing here is rewritten and bound again.
+//! The result types of queries about the catalog.
 
 use super::bind_select;
 use crate::bind::Binder;
-use crate::parse::{Mentions, client_queries, mentions};
 use crate::statement::SelectQuery;
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use eddyline_types::Result;
@@ -12,14 +9,9 @@ use eddyline_types::origin::WireColumn;
 use sqlparser::ast::{Expr, Query, SelectItem, SetExpr};
 use std::sync::Arc;
 
-/// Binds a query by what its text is about.
+/// Binds a statement that is a query.
 pub(crate) fn bind_query(binder: &Binder<'_>, query: &Query) -> Result<SelectQuery> {
-    let text = &binder.parsed.text;
-    if mentions(text) == Mentions::Nothing {
-        return bind_select(binder, query);
-    }
-    let rewritten = |error| client_queries(text).find_map(|query| bind_select(binder, &query).ok()).ok_or(error);
-    let mut bound = bind_select(binder, query).or_else(rewritten)?;
+    let mut bound = bind_select(binder, query)?;
     bound.query.output = with_names(query, &bound.query.output);
     Ok(bound)
 }
@@ -31,8 +23,7 @@ fn with_names(query: &Query, output: &SchemaRef) -> SchemaRef {
         let (SelectItem::UnnamedExpr(Expr::Function(f)) | SelectItem::ExprWithAlias { expr: Expr::Function(f), .. }) = item else {
             return false;
         };
-        let text = f.to_string().to_lowercase();
-        text.starts_with("array_agg(") && text.trim_end_matches(')').ends_with("attname")
+        f.name.to_string().eq_ignore_ascii_case("array_agg") && f.args.to_string().to_lowercase().trim_end_matches(')').ends_with("attname")
     };
     if select.projection.len() != output.fields().len() || !select.projection.iter().any(of_names) {
         return output.clone();

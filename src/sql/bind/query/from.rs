@@ -120,7 +120,17 @@ impl QueryBinder<'_> {
             binder.allow(Right::Select, &Object::Relation(view.id))?;
             return Ok(FromItem::named(self.view(view)?, &view.name));
         }
-        let relation = binder.find(&name).ok_or_else(|| binder.unknown_relation(&name))?;
+        let Some(relation) = binder.find(&name) else {
+            // RisingWave's catalog hides no name of a user.
+            let is_its = name.schema.as_deref().is_none_or(|schema| schema == "rw_catalog");
+            let source = is_its.then(|| binder.context.system.table("rw_catalog", &name.name)).flatten();
+            return self.system_table(&name, source.ok_or_else(|| binder.unknown_relation(&name))?);
+        };
+        if let Some(source) = relation.sequence.as_ref().and_then(|_| binder.context.system.sequence(relation.id)) {
+            binder.allow(Right::Usage, &Object::Schema(relation.schema_name.clone()))?;
+            binder.allow(Right::Select, &Object::Relation(relation.id))?;
+            return self.system_table(&name, source);
+        }
         binder.read(relation)?;
         let is_target = self.nesting == 1 && binder.bare.get() == Some(relation.id);
         let mut item = match relation.kind {
@@ -133,7 +143,9 @@ impl QueryBinder<'_> {
 
     /// A scan of all stored columns. Hidden ones have a name only if `shows_hidden`.
     pub fn stored(&mut self, relation: &Relation, name: &str, shows_hidden: bool) -> Result<FromItem> {
-        let mut rows = scan(&self.fresh(&relation.name).name, Arc::new(RelationSource::new(relation.id, relation.schema())))?;
+        let source =
+            RelationSource { skips_locked: std::mem::take(&mut self.skips_locked), ..RelationSource::new(relation.id, relation.schema()) };
+        let mut rows = scan(&self.fresh(&relation.name).name, Arc::new(source))?;
         let key = relation.key.iter().filter(|_| relation.kind == RelationKind::Table).map(|at| rows.columns[*at].column.clone()).collect();
         let visible = rows.columns.into_iter().zip(&relation.columns).filter_map(|(column, definition)| {
             let name =
@@ -156,6 +168,7 @@ impl QueryBinder<'_> {
         for column in rows.columns.iter_mut().filter(|column| VECTORS.contains(&column.name.as_str()) && column.ty.is_nested()) {
             column.flavor = Flavor::Vector;
         }
+        rows.columns.iter_mut().for_each(|column| column.hidden = column.name == "tableoid");
         let key = rows.columns.iter().filter(|column| column.name == "oid").map(|column| column.column.clone()).collect();
         let mut item = FromItem::named(rows, &name.name);
         (item.scope.tables[0].key, item.scope.tables[0].schema) = (key, Some(name.schema.clone().unwrap_or_else(|| "pg_catalog".into())));

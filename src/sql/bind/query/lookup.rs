@@ -41,8 +41,8 @@ fn by_key(
     if key.len() != equal.len() || key.is_empty() || key.len() < table.distribution {
         return None;
     }
-    // Multiplicities are stored apart from the columns: the query engine knows how to read them.
-    if table.schema.fields().len() != relation.columns.len() {
+    // Multiplicities are stored apart from the columns: the query engine knows how to read them. An index may lack new columns.
+    if table.schema.fields().len() != relation.columns.len() || columns.iter().any(|column| *column >= relation.columns.len()) {
         return None;
     }
     let whole_key = key.len() == table.key.len();
@@ -61,7 +61,7 @@ fn walk<'c>(plan: &LogicalPlan, catalog: &'c Catalog, equal: &mut BTreeMap<usize
     match plan {
         LogicalPlan::TableScan(scan) => {
             let source = scan.source.downcast_ref::<RelationSource>()?;
-            if !scan.filters.is_empty() || scan.fetch.is_some() || source.as_of.is_some() {
+            if !scan.filters.is_empty() || scan.fetch.is_some() || source.as_of.is_some() || source.skips_locked {
                 return None;
             }
             let relation = catalog.relations.get(&ObjectId(source.relation.0))?;

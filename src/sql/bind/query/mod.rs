@@ -24,7 +24,7 @@ pub(crate) mod time_windows;
 mod traversal;
 
 pub(super) use from::scan;
-pub(crate) use statement::{Planned, bind_select, bind_text, parse_query};
+pub(crate) use statement::{Planned, bind_select, bind_text, locked_rows, parse_query};
 
 use super::expr::{Flavor, FunctionFrame, Typed};
 use super::{Binder, output};
@@ -69,6 +69,8 @@ pub(crate) struct QueryBinder<'b> {
     pub function: Option<FunctionFrame>,
     /// Queries that are being bound, this one included.
     pub nesting: usize,
+    /// The next table is that of a query with SKIP LOCKED.
+    skips_locked: bool,
     /// The changes of the statement so far; `None`: it may make none.
     pub steps: Option<Vec<super::dml::PendingStep>>,
 }
@@ -141,7 +143,16 @@ impl Binder<'_> {
 
 impl<'b> QueryBinder<'b> {
     fn new(binder: &'b Binder<'b>, inference: &'b mut Inference) -> Self {
-        QueryBinder { binder, inference, levels: Vec::new(), ctes: Vec::new(), function: None, nesting: 0, steps: None }
+        QueryBinder {
+            binder,
+            inference,
+            levels: Vec::new(),
+            ctes: Vec::new(),
+            function: None,
+            nesting: 0,
+            skips_locked: false,
+            steps: None,
+        }
     }
 
     /// A plan column that is displayed as `name`.
@@ -164,7 +175,7 @@ impl<'b> QueryBinder<'b> {
     pub fn query(&mut self, query: &Query) -> Result<RowSet> {
         let Query { with, body, order_by, limit_clause, fetch, locks, for_clause, settings, format_clause, pipe_operators } = query;
         refuse(&[
-            (!locks.is_empty(), "FOR UPDATE in a subquery or view"),
+            (!locks.is_empty() && (self.binder.for_view || self.function.is_some()), "FOR UPDATE in a view or function"),
             (for_clause.is_some(), "FOR XML, JSON or BROWSE"),
             (settings.is_some(), "SETTINGS"),
             (format_clause.is_some(), "FORMAT"),
@@ -176,6 +187,10 @@ impl<'b> QueryBinder<'b> {
         let visible = self.ctes.len();
         self.nesting += 1;
         self.with(with.as_ref())?;
+        if !locks.is_empty() && !self.binder.locking.borrow().contains(query) {
+            self.binder.locking.borrow_mut().push(query.clone());
+        }
+        self.skips_locked = locks.iter().any(|lock| lock.nonblock == Some(sqlparser::ast::NonBlock::SkipLocked));
         let order_by = select::sort_items(order_by.as_ref())?;
         let rows = match body.as_ref() {
             SetExpr::Select(select) => self.select(select, order_by)?,

@@ -82,31 +82,29 @@ pub(crate) fn bind_text(binder: &Binder<'_>, sql: &str) -> Result<SelectQuery> {
 
 /// A query of the user's, with its short cut if it has one.
 pub(crate) fn bind_select(binder: &Binder<'_>, query: &Query) -> Result<SelectQuery> {
-    let unlocked = (!query.locks.is_empty()).then(|| Query { locks: Vec::new(), ..query.clone() });
-    let planned = binder.plan_query(unlocked.as_ref().unwrap_or(query))?;
+    let planned = binder.plan_query(query)?;
     let parameters = planned.parameters.clone();
-    let locking = if query.locks.is_empty() { None } else { Some(locking(binder, query, &parameters)?) };
+    let locking = locked_rows(binder, &parameters)?;
     let lookup = lookup::recognise(&planned.plan, binder.context.catalog);
     let reads = binder.reads.borrow().iter().copied().collect();
     let query = planned.returned(binder.context.catalog);
     Ok(SelectQuery { query, parameters, lookup, reads, tag: "SELECT", locking })
 }
 
-/// The rows that FOR UPDATE locks: those of one table.
+/// The rows that the statement's FOR UPDATE clauses lock.
+pub(crate) fn locked_rows(binder: &Binder<'_>, parameters: &[DataType]) -> Result<Vec<Locking>> {
+    let has_rows = |query: &&Query| !matches!(query.body.as_ref(), SetExpr::Select(select) if select.from.is_empty());
+    binder.locking.take().iter().filter(has_rows).map(|query| locking(binder, query, parameters)).collect()
+}
+
+/// The rows that one clause locks: those of one table.
 fn locking(binder: &Binder<'_>, query: &Query, parameters: &[DataType]) -> Result<Locking> {
     let refused = || {
         Error::unsupported("SELECT ... FOR UPDATE over anything but rows of one table is not supported")
             .with_hint("Lock the rows with a SELECT of their own.")
     };
-    let mut nowait = false;
-    for lock in &query.locks {
-        match lock.nonblock {
-            Some(ast::NonBlock::SkipLocked) => return Err(Error::unsupported("SKIP LOCKED is not supported").with_hint("Use NOWAIT.")),
-            Some(ast::NonBlock::Nowait) => nowait = true,
-            None => {}
-        }
-    }
-    let mut rows = Query { locks: Vec::new(), ..query.clone() };
+    let has = |option| query.locks.iter().any(|lock| lock.nonblock == Some(option));
+    let mut rows = query.clone();
     let SetExpr::Select(select) = rows.body.as_mut() else { return Err(refused()) };
     let is_grouped = !matches!(&select.group_by, ast::GroupByExpr::Expressions(e, _) if e.is_empty());
     if is_grouped || select.having.is_some() || select.distinct.is_some() || select.from.len() != 1 {
@@ -123,9 +121,17 @@ fn locking(binder: &Binder<'_>, query: &Query, parameters: &[DataType]) -> Resul
     let types: Vec<Option<DataType>> = parameters.iter().cloned().map(Some).collect();
     let inner = Binder::new(binder.parsed, &binder.context, &types, false);
     inner.bare.set(Some(relation.id));
-    let mut planned = inner.plan_query(&rows)?;
+    let mut planned = inner.plan_query(&rows).map_err(|error| match error.sqlstate().0 {
+        "42703" | "42P01" => Error::unsupported("FOR UPDATE in a correlated subquery is not supported"),
+        _ => error,
+    })?;
     let listed = planned.names.drain(..planned.names.len() - relation.columns.len()).len();
     let stored = super::plans::columns(&planned.plan).split_off(listed);
     planned.plan = super::plans::project(planned.plan, stored)?;
-    Ok(Locking { relation: relation.id, rows: planned.bound(), nowait })
+    Ok(Locking {
+        relation: relation.id,
+        rows: planned.bound(),
+        nowait: has(ast::NonBlock::Nowait),
+        skips_locked: has(ast::NonBlock::SkipLocked),
+    })
 }

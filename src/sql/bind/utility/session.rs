@@ -1,29 +1,32 @@
 //! Statements about the session: variables, transactions, prepared statements; and those that are accepted or refused by name.
 
 use crate::bind::Binder;
-use crate::bind::ddl::{drop, functions};
-use crate::statement::{Bound, Discard, SavepointKind};
+use crate::bind::ddl::{functions, schemas, truncate};
+use crate::parse::TransactionTree;
+use crate::statement::{Bound, Discard, SavepointKind, TableLock, TransactionStatement};
 use datafusion::common::DFSchema;
 use datafusion::logical_expr::Expr;
 use datafusion::logical_expr::simplify::SimplifyContext;
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use datafusion::scalar::ScalarValue;
-use eddyline_types::{Error, Result, SqlState};
+use eddyline_protocol::rights::{Object, Right};
+use eddyline_types::{Error, Result};
 use sqlparser::ast::{self, Ident, ObjectName, ObjectType, Set, Statement};
 use std::sync::Arc;
 
 pub(crate) fn bind_session(binder: &Binder<'_>, statement: &Statement) -> Result<Bound> {
+    let savepoint = |kind, name: &Ident| Ok(Bound::Transaction(TransactionStatement::Savepoint { kind, name: fold(name) }));
     match statement {
         Statement::Set(set) => bind_set(set),
         Statement::ShowVariable { variable } => Ok(show_variable(variable)),
-        Statement::Commit { .. } => Ok(Bound::Commit),
-        Statement::Rollback { savepoint: None, .. } => Ok(Bound::Rollback),
-        Statement::Rollback { savepoint: Some(name), .. } => Ok(Bound::Savepoint { kind: SavepointKind::RollBack, name: fold(name) }),
-        Statement::Savepoint { name } => Ok(Bound::Savepoint { kind: SavepointKind::Set, name: fold(name) }),
-        Statement::ReleaseSavepoint { name } => Ok(Bound::Savepoint { kind: SavepointKind::Release, name: fold(name) }),
-        Statement::CreateSchema { schema_name, if_not_exists, .. } => bind_create_schema(binder, schema_name, *if_not_exists),
+        Statement::Commit { chain, .. } => Ok(Bound::Transaction(TransactionStatement::Commit { chains: *chain })),
+        Statement::Rollback { savepoint: None, chain } => Ok(Bound::Transaction(TransactionStatement::Rollback { chains: *chain })),
+        Statement::Rollback { savepoint: Some(name), .. } => savepoint(SavepointKind::RollBack, name),
+        Statement::Savepoint { name } => savepoint(SavepointKind::Set, name),
+        Statement::ReleaseSavepoint { name } => savepoint(SavepointKind::Release, name),
+        Statement::CreateSchema { schema_name, if_not_exists, .. } => schemas::bind_create(binder, schema_name, *if_not_exists),
         Statement::Drop { object_type: ObjectType::Schema, names, if_exists, cascade, .. } => {
-            drop::bind_drop_schema(binder, names, *if_exists, *cascade)
+            schemas::bind_drop(binder, names, *if_exists, *cascade)
         }
         Statement::Deallocate { name, .. } => {
             let name = if name.quote_style.is_none() && name.value.eq_ignore_ascii_case("all") { None } else { Some(fold(name)) };
@@ -44,14 +47,8 @@ pub(crate) fn bind_session(binder: &Binder<'_>, statement: &Statement) -> Result
             // Statements are planned again when they have to be.
             ast::DiscardObject::PLANS => Bound::Nothing { tag: "DISCARD PLANS" },
         }),
-        Statement::LISTEN { .. } | Statement::NOTIFY { .. } => Err(Error::unsupported("LISTEN and NOTIFY are not supported")
-            .with_hint("Let a sink tell about changes: CREATE SINK ... FROM view.")),
-        Statement::UNLISTEN { .. } => Ok(Bound::Nothing { tag: "UNLISTEN" }),
         Statement::Analyze(_) => Ok(Bound::Nothing { tag: "ANALYZE" }),
-        Statement::Truncate(truncate) => {
-            let restart = matches!(truncate.identity, Some(ast::TruncateIdentityOption::Restart));
-            crate::bind::ddl::steps::truncate(binder, &truncate.table_names, restart)
-        }
+        Statement::Truncate(statement) => truncate::bind(binder, statement),
         Statement::Vacuum(_) => Ok(Bound::Nothing { tag: "VACUUM" }),
         other => Err(Error::unsupported(format!("{} is not supported", words(other)))),
     }
@@ -102,8 +99,6 @@ fn bind_set(set: &Set) -> Result<Bound> {
         Set::SetNames { charset_name, .. } => {
             Ok(Bound::SetVariable { name: "client_encoding".into(), value: Some(charset_name.value.clone()), local: false })
         }
-        // All isolation levels give the same here: a read sees whole epochs.
-        Set::SetTransaction { .. } => Ok(Bound::Nothing { tag: "SET" }),
         Set::SetRole { context_modifier, role_name } => {
             let name = role_name.as_ref().map_or_else(|| "none".to_owned(), fold);
             let local = matches!(context_modifier, Some(ast::ContextModifier::Local));
@@ -132,20 +127,18 @@ fn setting_text(expr: &ast::Expr) -> String {
     }
 }
 
-fn bind_create_schema(binder: &Binder<'_>, name: &ast::SchemaName, if_not_exists: bool) -> Result<Bound> {
-    let name = match name {
-        ast::SchemaName::Simple(name) => binder.qualified(name)?.name,
-        other => return Err(Error::unsupported(format!("CREATE SCHEMA {other} is not supported")).with_hint("Use CREATE SCHEMA name.")),
+pub(crate) fn bind_transaction(binder: &Binder<'_>, tree: &TransactionTree) -> Result<Bound> {
+    let (names, mode, nowait) = match tree {
+        TransactionTree::Ready(statement) => return Ok(Bound::Transaction(statement.clone())),
+        TransactionTree::Lock { tables, mode, nowait } => (tables, *mode, *nowait),
     };
-    let is_reserved = name.starts_with("pg_") && name != binder.context.temporary;
-    if is_reserved || crate::bind::names::SYSTEM_SCHEMAS.contains(&name.as_str()) {
-        return Err(Error::user(SqlState("42939"), format!("unacceptable schema name \"{name}\""))
-            .with_detail("The prefix \"pg_\" is reserved for system schemas."));
+    let mut tables = Vec::new();
+    for name in names {
+        let relation = if mode == TableLock::Read { binder.relation(name)? } else { binder.target(name, "lock")? };
+        binder.allow(if mode == TableLock::Read { Right::Select } else { Right::Update }, &Object::Relation(relation.id))?;
+        tables.push(relation.id);
     }
-    if binder.schema_exists(&name) && !if_not_exists {
-        return Err(Error::user(SqlState::DUPLICATE_SCHEMA, format!("schema \"{name}\" already exists")));
-    }
-    Ok(Bound::CreateSchema { name, if_not_exists })
+    Ok(Bound::Transaction(TransactionStatement::Lock { tables, mode, nowait }))
 }
 
 /// The value of an expression without columns.

@@ -111,7 +111,14 @@ fn rows(names: &[&str], rows: Vec<Vec<String>>) -> Result<Bound> {
         LogicalPlanBuilder::values(values).and_then(|b| b.project(columns)).and_then(|b| b.build()).map_err(from_datafusion)?
     };
     let query = BoundQuery { plan, output: schema };
-    Ok(Bound::Query(Box::new(SelectQuery { query, parameters: Vec::new(), lookup: None, reads: Vec::new(), tag: "SHOW", locking: None })))
+    Ok(Bound::Query(Box::new(SelectQuery {
+        query,
+        parameters: Vec::new(),
+        lookup: None,
+        reads: Vec::new(),
+        tag: "SHOW",
+        locking: Vec::new(),
+    })))
 }
 
 fn like_pattern(like: &str) -> Result<Regex> {

@@ -1,0 +1,262 @@
+//! Catalog changes in the replicated state: each is checked and applied in one place.
+
+use crate::command::{Outcome, Refusal, RefusalCode};
+use crate::state::MetaState;
+use eddyline_protocol::catalog::{CatalogChange, Secret, secret_reference};
+use eddyline_protocol::sequence::Sequence;
+use eddyline_protocol::{Catalog, ColumnDef, FragmentGraph, Relation};
+use eddyline_types::{JobId, ObjectId};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+fn duplicate(kind: &str, name: &str) -> Refusal {
+    Refusal::new(RefusalCode::DuplicateObject, format!("{kind} \"{name}\" already exists"))
+}
+
+fn undefined(kind: &str, name: &str) -> Refusal {
+    Refusal::new(RefusalCode::UndefinedObject, format!("{kind} \"{name}\" does not exist"))
+}
+
+fn missing(id: ObjectId) -> Refusal {
+    Refusal::new(RefusalCode::UndefinedTable, format!("relation with number {id} does not exist"))
+}
+
+fn in_use(what: String, detail: String) -> Refusal {
+    let message = format!("cannot drop {what} because other objects depend on it");
+    Refusal { detail: Some(detail), ..Refusal::new(RefusalCode::DependentObjects, message) }
+}
+
+impl MetaState {
+    pub(crate) fn change_objects(&mut self, change: &CatalogChange) -> Result<Outcome, Refusal> {
+        use CatalogChange as C;
+        let catalog = &self.catalog;
+        match change {
+            C::CreateSchema(name) if catalog.schemas.contains(name) => Err(duplicate("schema", name)),
+            C::CreateSchema(name) => self.edit(|catalog| catalog.schemas.push(name.clone())),
+            C::DropSchema(name) => self.drop_schema(name),
+            C::SetSecret(name, secret, replace) => self.set_secret(name, secret, *replace),
+            C::DropSecret(name) => self.drop_secret(name),
+            C::CreateConnection(name, _) if catalog.connections.contains_key(name) => Err(duplicate("connection", name)),
+            C::CreateConnection(name, connection) => self.edit(|catalog| catalog.connections.insert(name.clone(), connection.clone())),
+            C::DropConnection(name) if !catalog.connections.contains_key(name) => Err(undefined("connection", name)),
+            C::DropConnection(name) => self.edit(|catalog| catalog.connections.remove(name)),
+            C::Configure { relation, .. } if catalog.relations.get(relation).is_none_or(|r| r.spec.is_none()) => Err(missing(*relation)),
+            C::Configure { relation, options, definition } => {
+                self.edit(|catalog| configure(catalog, *relation, options.clone(), definition.clone()))
+            }
+            C::Rename { relation, name, texts } => self.rename(*relation, name, texts),
+            C::SetParallelism { relation, .. } if !catalog.jobs.contains_key(&JobId::from(*relation)) => Err(missing(*relation)),
+            C::SetParallelism { relation, shards } => {
+                self.edit(|catalog| catalog.jobs.get_mut(&JobId::from(*relation)).map(|job| Arc::make_mut(job).parallelism = *shards))
+            }
+            C::Comment { relation, .. } if !catalog.relations.contains_key(relation) => Err(missing(*relation)),
+            C::Comment { relation, column, text: Some(text) } => {
+                self.edit(|catalog| catalog.comments.insert((*relation, column.clone()), text.clone()))
+            }
+            C::Comment { relation, column, text: None } => self.edit(|catalog| catalog.comments.remove(&(*relation, column.clone()))),
+            C::SetIncomplete { source, is_incomplete: true } => {
+                self.edit(|catalog| catalog.incomplete.extend(catalog.relations.get(source).map(|r| r.id)))
+            }
+            C::SetIncomplete { source, is_incomplete: false } => self.edit(|catalog| catalog.incomplete.remove(source)),
+            C::AddLabel { relation, labels } => {
+                crate::types::check_label(catalog, *relation, labels)?;
+                self.edit(|catalog| catalog.set_labels(*relation, labels))
+            }
+            C::SetRole { name, verifier, replace, options } => self.set_role(name, verifier.as_deref(), *replace, *options),
+            C::DropRoles(names) => self.drop_roles(names),
+            C::Grant { is_given, rights, roles } => self.grant(*is_given, rights, roles),
+            C::SetMembers { is_given, roles, members } => self.set_members(*is_given, roles, members),
+            C::SetOwner { object, owner } => self.set_owner(object, owner),
+            C::CreateToken(name, token) => self.create_token(name, token),
+            C::DropToken(name) => self.drop_token(name),
+            C::GrantLater { is_given, on, rights, roles } => self.grant_later(*is_given, on, rights, roles),
+            C::SetSequence { relation, from, to } => self.set_sequence(*relation, from, to),
+            C::AlterTable { relation, graph, from } => self.alter_table(relation, graph.as_deref(), from),
+            C::Follow { relation, now_ms, until_ms } => self.follow(*relation, *now_ms, *until_ms),
+            C::Swap { pairs } => self.swap(pairs),
+            C::SetCursor { relation, cursor, epoch } => self.set_cursor(*relation, cursor, *epoch),
+            C::Batch(changes) => self.apply_all(changes),
+            C::Publish(ids) => self.publish(ids),
+            C::Drop(ids) => self.drop_relations(ids),
+            C::Expect { relation, readers } => self.expect(relation, readers.as_deref()),
+            C::Supersede { pairs } => self.supersede(pairs),
+            C::Discard { node, transaction } => self.discard(|of| of.node == *node && transaction.is_none_or(|id| id == of.transaction)),
+            C::CreateDatabase { name, owner } => self.create_database(name, owner),
+            C::DropDatabase(name) => self.drop_database(name),
+            C::Notify(notifications) => Ok(self.notify(notifications)),
+        }
+    }
+
+    /// Applies a change that has passed its checks.
+    fn edit<T>(&mut self, change: impl FnOnce(&mut Catalog) -> T) -> Result<Outcome, Refusal> {
+        let catalog = self.change_catalog();
+        change(catalog);
+        catalog.forget_rights();
+        Ok(Outcome::Done)
+    }
+
+    fn drop_schema(&mut self, name: &String) -> Result<Outcome, Refusal> {
+        let catalog = &self.catalog;
+        if !catalog.schemas.contains(name) {
+            return Err(Refusal::new(RefusalCode::UndefinedSchema, format!("schema \"{name}\" does not exist")));
+        }
+        if let Some(relation) = catalog.relations.values().find(|r| r.schema_name == *name && !catalog.staged.contains_key(&r.id)) {
+            return Err(in_use(format!("schema {name}"), format!("{} {} is in it", relation.kind.name(), relation.name)));
+        }
+        self.edit(|catalog| {
+            catalog.schemas.retain(|s| s != name);
+            catalog.schema_owners.remove(name);
+            catalog.later.retain(|later, _| later.schema.as_ref() != Some(name));
+        })
+    }
+
+    fn set_secret(&mut self, name: &str, secret: &Secret, replace: bool) -> Result<Outcome, Refusal> {
+        let owner = match (self.catalog.secrets.get(name), replace) {
+            (Some(_), false) => return Err(duplicate("secret", name)),
+            (None, true) => return Err(undefined("secret", name)),
+            // Who changes a secret does not take it over.
+            (known, _) => known.unwrap_or(secret).owner.clone(),
+        };
+        self.edit(|catalog| catalog.secrets.insert(name.to_owned(), Secret { owner, ..secret.clone() }))
+    }
+
+    fn drop_secret(&mut self, name: &str) -> Result<Outcome, Refusal> {
+        let catalog = &self.catalog;
+        if !catalog.secrets.contains_key(name) {
+            return Err(undefined("secret", name));
+        }
+        let reference = secret_reference(name);
+        let uses = |options: &BTreeMap<String, String>| options.values().any(|v| *v == reference);
+        let mut published = catalog.relations.values().filter(|r| !catalog.staged.contains_key(&r.id));
+        let relation = published.find(|r| r.spec.as_ref().is_some_and(|s| uses(&s.options) || uses(&s.encode_options)));
+        let connection = || catalog.connections.iter().find(|(_, c)| uses(&c.options)).map(|(name, _)| format!("connection {name}"));
+        if let Some(user) = relation.map(|r| format!("{} {}", r.kind.name(), r.name)).or_else(connection) {
+            return Err(in_use(format!("secret {name}"), format!("{user} uses it")));
+        }
+        self.edit(|catalog| catalog.secrets.remove(name))
+    }
+
+    fn rename(&mut self, id: ObjectId, name: &str, texts: &[(ObjectId, Option<String>, String)]) -> Result<Outcome, Refusal> {
+        let known = self.catalog.relations.get(&id).ok_or_else(|| missing(id))?;
+        if self.catalog.find_any(&known.schema_name, name).is_some() {
+            return Err(Refusal::new(RefusalCode::DuplicateTable, format!("relation \"{name}\" already exists")));
+        }
+        self.edit(|catalog| {
+            if let Some(relation) = catalog.relations.get_mut(&id) {
+                name.clone_into(&mut Arc::make_mut(relation).name);
+            }
+            for (id, query, definition) in texts {
+                if let Some(relation) = catalog.relations.get_mut(id).map(Arc::make_mut) {
+                    (relation.query, relation.definition) = (query.clone(), definition.clone());
+                }
+            }
+        })
+    }
+
+    /// What is bound names a sequence by its number and looks at nothing of it: the catalog keeps its version.
+    fn set_sequence(&mut self, id: ObjectId, from: &Sequence, to: &Sequence) -> Result<Outcome, Refusal> {
+        let known = self.catalog.relations.get(&id).and_then(|r| r.sequence.as_ref());
+        let Some(known) = known else {
+            return Err(Refusal::new(RefusalCode::UndefinedTable, "the sequence does not exist any more"));
+        };
+        if known != from {
+            return Err(Refusal::new(RefusalCode::Changed, "the sequence was changed at the same time"));
+        }
+        if let Some(relation) = Arc::make_mut(&mut self.catalog).relations.get_mut(&id) {
+            Arc::make_mut(relation).sequence = Some(to.clone());
+        }
+        Ok(Outcome::Done)
+    }
+
+    /// Other columns for a table. Whoever is created from now on has a larger number than `next_object`, and knows them as they are now.
+    fn alter_table(&mut self, new: &Relation, graph: Option<&FragmentGraph>, from: &[ColumnDef]) -> Result<Outcome, Refusal> {
+        let changed = || Refusal::new(RefusalCode::Changed, format!("table \"{}\" was altered at the same time", new.name));
+        let known = self.catalog.relations.get(&new.id).filter(|r| r.has_columns(from) && !self.catalog.staged.contains_key(&r.id));
+        let known = known.ok_or_else(changed)?;
+        self.check_references(new)?;
+        // Its transaction may have prepared the storage for this change and later ones: that stays, and so does its plan.
+        let mut columns = new.columns.clone();
+        for ((column, stored), _) in
+            columns.iter_mut().zip(&known.columns).zip(from).filter(|((_, stored), seen)| stored.nullable && !seen.nullable)
+        {
+            (column.nullable, column.required) = (stored.nullable, column.is_required());
+        }
+        columns.extend(known.columns.iter().skip(columns.len()).cloned());
+        if known.columns.iter().zip(&columns).any(|(stored, column)| stored.data_type != column.data_type) {
+            return Err(changed());
+        }
+        let graph = graph.filter(|_| columns == new.columns);
+        // A source has no job.
+        let job = self.catalog.jobs.get(&new.id.into()).cloned();
+        let graph = match graph {
+            Some(graph) => {
+                let (mut graph, job) = (graph.clone(), job.ok_or_else(changed)?);
+                if !graph.take_over(job.id, &job.graph, |upstream| self.catalog.output_of(upstream)) {
+                    let mut refusal = Refusal::new(RefusalCode::NotReady, format!("table \"{}\" cannot be altered", new.name));
+                    refusal.detail = Some("Its plan was made by an older version and has other parts.".into());
+                    refusal.hint = Some("Create another table with these columns, and INSERT INTO .. SELECT.".into());
+                    return Err(refusal);
+                }
+                Some(Arc::new(graph))
+            }
+            None => None,
+        };
+        let now = ObjectId(self.next_object);
+        let mut altered =
+            Relation { name: known.name.clone(), schema_name: known.schema_name.clone(), table: known.table, columns, ..new.clone() };
+        for (until, _) in altered.columns.iter_mut().flat_map(|c| &mut c.history).filter(|(until, _)| until.0 == 0) {
+            *until = now;
+        }
+        let renamed: Vec<(String, Option<String>)> = from
+            .iter()
+            .zip(&altered.columns)
+            .filter(|(old, new)| old.name != new.name)
+            .map(|(old, new)| (old.name.clone(), Some(new.name.clone()).filter(|_| !new.hidden)))
+            .collect();
+        let known = known.clone();
+        let catalog = self.change_catalog();
+        let is_stale = |part: &str| known.has_commented(part) && !altered.has_commented(part) && renamed.iter().all(|(old, _)| old != part);
+        catalog.comments.retain(|(of, part), _| *of != new.id || !part.as_deref().is_some_and(is_stale));
+        for (old, new_name) in renamed {
+            if let Some(comment) = catalog.comments.remove(&(new.id, Some(old.clone())))
+                && let Some(name) = &new_name
+            {
+                catalog.comments.insert((new.id, Some(name.clone())), comment);
+            }
+            catalog.relations.retain(|id, r| {
+                let mut owner = r.sequence.as_ref().and_then(|s| s.owner.clone());
+                let Some((table, column)) =
+                    owner.as_mut().filter(|(table, column)| *table == new.id && *column == old && !catalog.staged.contains_key(id))
+                else {
+                    return true;
+                };
+                let Some(name) = &new_name else { return false };
+                (*table, *column) = (new.id, name.clone());
+                if let Some(sequence) = &mut Arc::make_mut(r).sequence {
+                    sequence.owner = owner;
+                }
+                true
+            });
+        }
+        catalog.relations.insert(new.id, Arc::new(altered));
+        if let (Some(graph), Some(job)) = (graph, catalog.jobs.get_mut(&new.id.into())) {
+            Arc::make_mut(job).graph = graph;
+        }
+        Ok(Outcome::Done)
+    }
+}
+
+/// Other options for a connector, wherever it runs.
+fn configure(catalog: &mut Catalog, id: ObjectId, options: BTreeMap<String, String>, definition: String) {
+    let Some(relation) = catalog.relations.get_mut(&id).map(Arc::make_mut) else { return };
+    relation.definition = definition;
+    let Some(spec) = &mut relation.spec else { return };
+    spec.options = options;
+    let spec = spec.clone();
+    for job in catalog.jobs.values_mut() {
+        let mut graph = job.graph.as_ref().clone();
+        if graph.configure(id, &spec) {
+            Arc::make_mut(job).graph = Arc::new(graph);
+        }
+    }
+}

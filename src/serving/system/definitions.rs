@@ -1,0 +1,107 @@
+//! The functions that give names and definitions of objects, as a session's search path needs them.
+
+use super::functions::{fallible, number, string};
+use super::table::{int, text};
+use super::{Origin, SessionFacts, keys, postgres};
+use arrow::datatypes::DataType;
+use datafusion::logical_expr::ScalarUDF;
+use datafusion::scalar::ScalarValue;
+use eddyline_protocol::catalog::DEFAULT_SCHEMA;
+use eddyline_protocol::{Catalog, Relation};
+
+/// Gives the names in stored SQL of an object in a schema their own schemas, unless a search path finds them.
+pub type Qualify = fn(&str, &Catalog, &str, &[String]) -> String;
+
+/// A call whose first argument is an object id.
+struct Lookup<'a> {
+    catalog: &'a Catalog,
+    path: &'a [String],
+    qualify: Qualify,
+    arguments: &'a [ScalarValue],
+}
+
+impl Lookup<'_> {
+    fn number(&self, at: usize) -> Option<i32> {
+        Some(number(self.arguments.get(at))? as i32)
+    }
+
+    fn qualified(&self, sql: &str, of: Option<&Relation>) -> String {
+        (self.qualify)(sql, self.catalog, of.map_or(DEFAULT_SCHEMA, |of| &of.schema_name), self.path)
+    }
+
+    fn relation(&self, at: usize) -> Option<&Relation> {
+        let id = self.number(at).or_else(|| super::functions::class_of(self.catalog, &string(self.arguments.get(at))?, self.path));
+        postgres::relation_of(self.catalog, id?).map(AsRef::as_ref)
+    }
+
+    fn view(&self) -> Option<String> {
+        let view = self.relation(0)?;
+        Some(format!("{};", self.qualified(view.query.as_deref()?, Some(view))))
+    }
+
+    fn expression(&self) -> Option<String> {
+        Some(self.qualified(&string(self.arguments.first())?, self.relation(1)))
+    }
+
+    /// The whole definition, or one column's.
+    fn index(&self) -> Option<String> {
+        let shown = keys::index_of(self.catalog, self.number(0)?)?;
+        let sql = match self.number(1).unwrap_or(0) {
+            0 => shown.definition(),
+            column => shown.parts().get(column as usize - 1).map(|part| part.sql(shown.table)).unwrap_or_default(),
+        };
+        Some(self.qualified(&sql, Some(shown.table)))
+    }
+
+    fn constraint(&self) -> Option<String> {
+        let oid = self.number(0)?;
+        let shown = keys::all_constraints(self.catalog).find(|shown| shown.oid == oid)?;
+        Some(self.qualified(&shown.definition(self.arguments.get(1) == Some(&true.into()), self.path), Some(shown.table)))
+    }
+
+    fn class_name(&self) -> Option<String> {
+        let oid = self.number(0)?;
+        Some(postgres::name_of(self.catalog, oid, self.path).unwrap_or_else(|| if oid == 0 { "-".into() } else { oid.to_string() }))
+    }
+
+    fn description(&self) -> Option<String> {
+        let oid = self.number(0)?;
+        let of_constraint = || keys::all_constraints(self.catalog).find(|shown| shown.oid == oid)?.comment(self.catalog);
+        match string(self.arguments.get(1)).as_deref() {
+            Some("pg_constraint") => of_constraint().cloned(),
+            _ => self.catalog.comments.get(&(postgres::relation_of(self.catalog, oid)?.id, None)).cloned(),
+        }
+    }
+
+    fn column_description(&self) -> Option<String> {
+        let relation = self.relation(0)?;
+        let column = self.number(1)?.checked_sub(1).and_then(|at| usize::try_from(at).ok());
+        let column = column.map_or(Some(None), |at| postgres::shown(relation).nth(at).map(|(_, column)| Some(column.name.clone())))?;
+        self.catalog.comments.get(&(relation.id, column)).cloned()
+    }
+}
+
+pub(super) fn functions(facts: &SessionFacts<'_>, origin: &Origin) -> Vec<ScalarUDF> {
+    type Answer = fn(&Lookup<'_>) -> Option<ScalarValue>;
+    let texts: [(&str, Answer); 8] = [
+        ("pg_get_viewdef", |call| call.view().map(text)),
+        ("pg_get_expr", |call| call.expression().map(text)),
+        ("pg_get_indexdef", |call| call.index().map(text)),
+        ("pg_get_constraintdef", |call| call.constraint().map(text)),
+        ("eddy_regclass", |call| call.class_name().map(text)),
+        ("obj_description", |call| call.description().map(text)),
+        ("col_description", |call| call.column_description().map(text)),
+        ("eddy_type_name", |call| super::types::name(call.catalog, call.number(0)?, call.path).map(text)),
+    ];
+    let function = |name: &str, data_type: DataType, answer: Answer| {
+        let (view, path, qualify) = (origin.view.clone(), facts.search_path.to_vec(), facts.qualify);
+        fallible(name, data_type, move |arguments| Ok(answer(&Lookup { catalog: &view.catalog(), path: &path, qualify, arguments })))
+    };
+    let type_oid = function("to_regtype", DataType::Int32, |call| {
+        super::types::oid(call.catalog, &string(call.arguments.first())?, call.path).map(int)
+    });
+    let is_visible = function("pg_type_is_visible", DataType::Boolean, |call| {
+        Some(super::types::with_oid(call.catalog, call.number(0)?).is_none_or(|of| call.path.contains(&of.schema_name)).into())
+    });
+    texts.into_iter().map(|(name, answer)| function(name, DataType::Utf8, answer)).chain([type_oid, is_visible]).collect()
+}

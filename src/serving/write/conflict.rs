@@ -1,0 +1,192 @@
+//! INSERT against existing rows: ON CONFLICT, and a table's policy for duplicate keys. The caller has locked the values.
+
+use super::changes::keys_of;
+use super::constraints::duplicate;
+use super::keys::{KeySpec, KeyValues};
+use super::rows::{DmlRows, duplicate_key, from_rows, positional, with_row_id};
+use crate::cancel::Cancel;
+use crate::pin::ReadPoint;
+use crate::reader::RelationReader;
+use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, BooleanArray, RecordBatch, UInt32Array};
+use arrow::compute::{concat_batches, filter_record_batch, take, take_record_batch};
+use arrow::datatypes::SchemaRef;
+use eddyline_expr::CompiledExpr;
+use eddyline_protocol::control::DmlKind;
+use eddyline_protocol::plan::Expr;
+use eddyline_protocol::{Relation, constraint::OnDuplicate};
+use eddyline_types::{Error, ObjectId, Result, SqlState};
+use std::collections::{HashMap, HashSet};
+
+/// ON CONFLICT. Expressions are over the stored row, the new one, and the statement's parameters.
+#[derive(Clone, Copy, Debug)]
+pub struct OnConflict<'a> {
+    /// The keys on which rows can conflict; one if there is an `update`.
+    pub arbiters: &'a [KeySpec],
+    /// The row that replaces the stored one; `None`: the new row is left out.
+    pub update: Option<&'a [Expr]>,
+    /// Which rows are replaced.
+    pub filter: Option<&'a Expr>,
+}
+
+/// New rows, and what becomes of those that meet others.
+#[derive(Clone, Copy)]
+pub struct Insertion<'a> {
+    /// The table.
+    pub table: ObjectId,
+    /// All its columns but a row id.
+    pub rows: &'a RecordBatch,
+    /// The statement's own clause.
+    pub on_conflict: Option<OnConflict<'a>>,
+    /// For a row with an existing primary key that the clause lets pass.
+    pub on_duplicate: OnDuplicate,
+    /// Values of `$1`, `$2`, ...: arrays of one row.
+    pub parameters: &'a [ArrayRef],
+    /// Expressions over all columns of the relation, and the schema of their result.
+    pub returning: Option<(&'a [Expr], &'a SchemaRef)>,
+    /// Ends it early.
+    pub cancel: &'a Cancel,
+}
+
+/// The existing rows that new ones meet on one key.
+struct Matches {
+    new: KeyValues,
+    stored: RecordBatch,
+    /// Rows of `stored` by value.
+    by_value: HashMap<Vec<u8>, u32>,
+}
+
+impl Matches {
+    async fn of(point: &ReadPoint, spec: &KeySpec, rows: &RecordBatch) -> Result<Self> {
+        let new = spec.values(rows)?;
+        let stored = spec.find(point, &new.distinct(|_, _| true)?).await?;
+        let by_value = spec.values(&stored)?.bytes.iter().zip(0..).filter_map(|(value, row)| Some((value?.to_vec(), row))).collect();
+        Ok(Matches { new, stored, by_value })
+    }
+
+    fn value(&self, row: usize) -> Option<&[u8]> {
+        self.new.bytes.is_valid(row).then(|| self.new.bytes.value(row))
+    }
+
+    fn stored_row(&self, row: usize) -> Option<u32> {
+        self.by_value.get(self.value(row)?).copied()
+    }
+}
+
+/// What the statement writes and returns.
+pub async fn resolve(point: &ReadPoint, insertion: Insertion<'_>) -> Result<DmlRows> {
+    let Insertion { table, rows, returning, cancel, .. } = insertion;
+    let relation = point.relation(table)?.0;
+    let Some(on) = insertion.on_conflict else {
+        return from_rows(&relation, DmlKind::Insert, by_policy(point, &relation, rows, insertion.on_duplicate).await?, returning, cancel);
+    };
+    let (whole, mut all) = (with_row_id(&relation, rows)?, Vec::new());
+    for spec in on.arbiters {
+        all.push(Matches::of(point, spec, &whole).await?);
+    }
+    let (mut seen, mut free, mut pairs) = (HashSet::new(), Vec::new(), Vec::new());
+    for row in 0..rows.num_rows() {
+        let values = || all.iter().enumerate().filter_map(|(arbiter, matches)| Some((arbiter, matches.value(row)?)));
+        let (is_repeated, stored) = (values().any(|value| seen.contains(&value)), all.iter().find_map(|matches| matches.stored_row(row)));
+        if is_repeated && on.update.is_some() {
+            return Err(Error::user(SqlState::CARDINALITY_VIOLATION, "ON CONFLICT DO UPDATE command cannot affect row a second time")
+                .with_hint("Ensure that no rows proposed for insertion within the same command have duplicate constrained values."));
+        }
+        free.push(!is_repeated && stored.is_none());
+        pairs.extend(stored.map(|stored| (stored, row as u32)));
+        if free[row] || on.update.is_some() {
+            seen.extend(values());
+        }
+    }
+    let new = by_policy(point, &relation, &filter_record_batch(rows, &BooleanArray::from(free))?, insertion.on_duplicate).await?;
+    let mut done = from_rows(&relation, DmlKind::Insert, new.clone(), returning, cancel)?;
+    let Some((update, matches)) = on.update.zip(all.first()).filter(|_| !pairs.is_empty()) else { return Ok(done) };
+    let (stored, excluded): (Vec<u32>, Vec<u32>) = pairs.into_iter().unzip();
+    let (stored, excluded) =
+        (take_record_batch(&matches.stored, &UInt32Array::from(stored))?, take_record_batch(&whole, &UInt32Array::from(excluded))?);
+    let halves = updated_rows(&relation, &stored, &excluded, update, on.filter, insertion.parameters)?;
+    let updated = from_rows(&relation, DmlKind::Update, halves.clone(), returning, cancel)?;
+    check_moved_keys(point, table, &new, &halves).await?;
+    done.affected += updated.affected;
+    done.changes.changes.extend(updated.changes.changes);
+    done.returning = match (done.returning, updated.returning) {
+        (Some(a), Some(b)) => Some(concat_batches(&a.schema(), [&a, &b])?),
+        (a, b) => a.or(b),
+    };
+    Ok(done)
+}
+
+/// The stored rows that pass the filter, followed by what they become.
+fn updated_rows(
+    relation: &Relation,
+    stored: &RecordBatch,
+    excluded: &RecordBatch,
+    update: &[Expr],
+    filter: Option<&Expr>,
+    parameters: &[ArrayRef],
+) -> Result<RecordBatch> {
+    let mut columns: Vec<ArrayRef> = stored.columns().iter().chain(excluded.columns()).cloned().collect();
+    let repeated = UInt32Array::from(vec![0; stored.num_rows()]);
+    columns.extend(parameters.iter().map(|p| take(p, &repeated, None)).collect::<Result<Vec<_>, _>>()?);
+    let mut both = positional(columns, stored.num_rows())?;
+    if let Some(filter) = filter {
+        let passes = CompiledExpr::compile(&filter.bytes, both.schema_ref())?.evaluate_strict(&both)?;
+        both = filter_record_batch(&both, passes.as_boolean())?;
+    }
+    let new = update.iter().map(|e| CompiledExpr::compile(&e.bytes, both.schema_ref())?.evaluate_strict(&both));
+    let mut halves = both.columns()[..stored.num_columns()].to_vec();
+    halves.extend(new.collect::<Result<Vec<_>>>()?);
+    super::declared_types::fit(relation, DmlKind::Update, positional(halves, both.num_rows())?)
+}
+
+/// The rows that are to replace those with their primary keys.
+async fn by_policy(point: &ReadPoint, relation: &Relation, rows: &RecordBatch, policy: OnDuplicate) -> Result<RecordBatch> {
+    if policy == OnDuplicate::Overwrite || !relation.has_primary_key() {
+        return Ok(rows.clone());
+    }
+    let spec = KeySpec::of_columns(relation.id, &relation.key);
+    let matches = Matches::of(point, &spec, &with_row_id(relation, rows)?).await?;
+    // For each row the one that it meets: a stored one (batch 0), or the last new one before it (batch 1).
+    let mut last: HashMap<&[u8], usize> = HashMap::new();
+    let before = (0..rows.num_rows()).map(|row| {
+        let earlier = matches.value(row).and_then(|value| last.insert(value, row));
+        earlier.map(|earlier| (1, earlier)).or_else(|| matches.stored_row(row).map(|stored| (0, stored as usize)))
+    });
+    let before: Vec<Option<(usize, usize)>> = before.collect();
+    match (policy, before.iter().position(Option::is_some)) {
+        (OnDuplicate::Overwrite, _) | (_, None) => Ok(rows.clone()),
+        (OnDuplicate::Error, Some(row)) => Err(duplicate(relation, &relation.key_name(), &spec.describe(relation, &matches.new, row))),
+        (OnDuplicate::Ignore, _) => Ok(filter_record_batch(rows, &before.iter().map(|met| Some(met.is_none())).collect())?),
+        (OnDuplicate::UpdateIfNotNull, _) => {
+            let merge = |(stored, new): (&ArrayRef, &ArrayRef)| {
+                let mut from: Vec<(usize, usize)> = Vec::with_capacity(new.len());
+                for (row, met) in before.iter().enumerate() {
+                    let met = met.filter(|_| new.is_null(row)).map(|(batch, at)| if batch == 1 { from[at] } else { (batch, at) });
+                    from.push(met.unwrap_or((1, row)));
+                }
+                arrow::compute::interleave(&[stored.as_ref(), new.as_ref()], &from)
+            };
+            positional(matches.stored.columns().iter().zip(rows.columns()).map(merge).collect::<Result<_, _>>()?, rows.num_rows())
+        }
+    }
+}
+
+/// Refuses to move a row to a primary key that is stored or `inserted`, unless an earlier row has left it.
+async fn check_moved_keys(point: &ReadPoint, table: ObjectId, inserted: &RecordBatch, halves: &RecordBatch) -> Result<()> {
+    let (relation, desc) = point.relation(table)?;
+    let new = positional(halves.columns()[relation.columns.len()..].to_vec(), halves.num_rows())?;
+    let (from, to) = (keys_of(&desc, halves)?, keys_of(&desc, &new)?);
+    let moved: Vec<usize> = (0..from.len()).filter(|row| from.value(*row) != to.value(*row)).collect();
+    if moved.is_empty() {
+        return Ok(());
+    }
+    let (targets, inserted) = (BinaryArray::from_iter_values(moved.iter().map(|row| to.value(*row))), keys_of(&desc, inserted)?);
+    let stored = RelationReader::new(point, table)?.get(&targets, &[]).await?.0;
+    let mut taken: HashSet<&[u8]> = inserted.iter().flatten().chain(stored.iter().map(|at| targets.value(*at))).collect();
+    for row in moved {
+        if !taken.insert(to.value(row)) {
+            return Err(duplicate_key(&relation, &new.project(&relation.key)?, row));
+        }
+        taken.remove(from.value(row));
+    }
+    Ok(())
+}

@@ -1,0 +1,53 @@
+//! Written values must fit their columns' declared types: text lengths, time precisions and enum labels, also in arrays and fields.
+
+use arrow::array::{Array, Int32Array, StructArray};
+use arrow::array::{ArrayRef, AsArray, RecordBatch, StringArray};
+use eddyline_expr::functions::enums::{map_elements, unknown_label};
+use eddyline_protocol::control::DmlKind;
+use eddyline_protocol::{ColumnDef, Relation, TextLength};
+use eddyline_types::Result;
+use std::sync::Arc;
+
+/// Rows that a statement writes (as for [`crate::write::rows::DmlRequest::rows`]) as their columns store them. Errors: 22001, 22P02.
+pub fn fit(relation: &Relation, kind: DmlKind, rows: RecordBatch) -> Result<RecordBatch> {
+    if kind == DmlKind::Delete || relation.columns.iter().all(|c| c.length.is_none() && c.declared.is_none()) {
+        return Ok(rows);
+    }
+    let first = if kind == DmlKind::Update { relation.columns.len() } else { 0 };
+    let written = relation.columns.iter().filter(|c| kind == DmlKind::Update || !c.is_row_id());
+    let mut columns = rows.columns().to_vec();
+    for (column, definition) in columns.iter_mut().skip(first).zip(written) {
+        *column = conforming(column, definition)?;
+    }
+    Ok(RecordBatch::try_new(rows.schema(), columns)?)
+}
+
+fn conforming(column: &ArrayRef, definition: &ColumnDef) -> Result<ArrayRef> {
+    let Some(declared) = &definition.declared else {
+        return definition.length.map_or_else(|| Ok(column.clone()), |length| map_elements(column, &|texts| fitted(texts, length)));
+    };
+    map_elements(column, &|values| {
+        if let Some((labels, texts)) = declared.labels.as_ref().zip(values.as_string_opt::<i32>()) {
+            let unknown = texts.iter().flatten().find(|text| !labels.iter().any(|label| label == text));
+            return unknown.map_or_else(|| Ok(values.clone()), |label| Err(unknown_label(&declared.name, label)));
+        }
+        if let Some(rows) = values.as_struct_opt() {
+            let fields = rows.columns().iter().zip(&declared.fields).map(|(field, definition)| conforming(field, definition));
+            return Ok(Arc::new(StructArray::try_new(rows.fields().clone(), fields.collect::<Result<_>>()?, rows.nulls().cloned())?));
+        }
+        let digits = Int32Array::from(vec![declared.precision.map_or(6, i32::from); values.len()]);
+        eddyline_expr::functions::evaluate("eddy_round_time", vec![values.clone(), Arc::new(digits)])
+    })
+}
+
+fn fitted(column: &ArrayRef, length: TextLength) -> Result<ArrayRef> {
+    let Some(texts) = column.as_string_opt::<i32>() else { return Ok(column.clone()) };
+    let limit = length.chars as usize;
+    // No text has more characters than bytes.
+    let fits = |text: &str| text.len() <= limit && !(length.blanks_ignored && text.ends_with(' '));
+    if texts.iter().flatten().all(fits) {
+        return Ok(column.clone());
+    }
+    let kept = texts.iter().map(|text| text.map(|text| length.fit(text)).transpose());
+    Ok(Arc::new(kept.collect::<Result<StringArray>>()?))
+}

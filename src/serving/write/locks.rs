@@ -1,0 +1,293 @@
+//! Locks of a statement or a transaction: held until its change is visible, so that nobody computes from a row that is about to change.
+//!
+//! The owner is a session, which may take a lock several times. A wait that would close a cycle gets 40P01. Very many rows of a table are
+//! locked by locking all of them.
+
+use arrow::array::Array;
+use eddyline_protocol::control::{DEFINITION_LOCK, LockTarget};
+use eddyline_types::{Error, ErrorKind, ObjectId, Result, SqlState};
+use parking_lot::Mutex;
+use std::collections::hash_map::Entry;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+use tokio::sync::Notify;
+
+/// Rows of one table above which a lock is for the whole table.
+pub const MAX_ROWS: usize = 10_000;
+
+/// Who holds locks: a session's number; where locks of several nodes meet, with its node's in the upper half.
+pub type Owner = i64;
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+enum Resource {
+    Named(Arc<[u8]>),
+    /// Shared by those who lock single rows.
+    AllRows,
+    Row(Arc<[u8]>),
+}
+
+type Lockable = (ObjectId, Resource);
+
+/// A resource, and whether it is taken exclusively.
+type Claim = (Lockable, bool);
+
+#[derive(Default)]
+struct State {
+    /// Each holder with its mode and how often it has taken it so.
+    holders: HashMap<Lockable, Vec<(Owner, bool, usize)>>,
+    waits: BTreeMap<Owner, Claim>,
+}
+
+/// The locks of all tables. Cheap to clone.
+#[derive(Clone, Default)]
+pub struct RowLocks {
+    state: Arc<Mutex<State>>,
+    released: Arc<Notify>,
+}
+
+/// Locks in this process that are given back when it is dropped.
+pub struct HeldHere {
+    locks: RowLocks,
+    owner: Owner,
+    claims: Vec<Claim>,
+}
+
+impl State {
+    /// Who keeps an owner from a claim. A new sharer of a name also yields to those who wait for it exclusively: they would starve.
+    fn blockers(&self, owner: Owner, (lockable, is_exclusive): &Claim) -> Vec<Owner> {
+        let holders = self.holders.get(lockable).map_or(&[][..], Vec::as_slice);
+        let conflicting = holders.iter().filter(|(holder, mode, _)| *holder != owner && (*mode || *is_exclusive));
+        let mut blockers: Vec<Owner> = conflicting.map(|(holder, ..)| *holder).collect();
+        if !is_exclusive && matches!(lockable.1, Resource::Named(_)) && holders.iter().all(|(holder, ..)| *holder != owner) {
+            let is_ahead = |(other, claim): &(&Owner, &Claim)| **other != owner && claim.1 && claim.0 == *lockable;
+            blockers.extend(self.waits.iter().filter(is_ahead).map(|(other, _)| *other));
+        }
+        blockers
+    }
+
+    fn take(&mut self, owner: Owner, (lockable, is_exclusive): &Claim) {
+        let holders = self.holders.entry(lockable.clone()).or_default();
+        match holders.iter_mut().find(|(holder, mode, _)| *holder == owner && mode == is_exclusive) {
+            Some((.., count)) => *count += 1,
+            None => holders.push((owner, *is_exclusive, 1)),
+        }
+    }
+
+    fn release(&mut self, owner: Owner, (lockable, is_exclusive): Claim) {
+        let Entry::Occupied(mut holders) = self.holders.entry(lockable) else { return };
+        holders.get_mut().retain_mut(|(holder, mode, count)| {
+            *count -= usize::from(*holder == owner && *mode == is_exclusive);
+            *count > 0
+        });
+        if holders.get().is_empty() {
+            holders.remove();
+        }
+    }
+
+    /// Records a wait, unless it closes a cycle.
+    fn wait(&mut self, owner: Owner, claim: &Claim) -> Result<()> {
+        self.waits.insert(owner, claim.clone());
+        let (mut open, mut seen) = (self.blockers(owner, claim), BTreeSet::new());
+        while let Some(other) = open.pop() {
+            if other == owner {
+                self.waits.remove(&owner);
+                let message = "deadlock detected: transactions wait for each other's locks";
+                return Err(Error::new(ErrorKind::Conflict, SqlState("40P01"), message).with_hint("Run the transaction again."));
+            }
+            if let Some(claim) = self.waits.get(&other).filter(|_| seen.insert(other)) {
+                open.extend(self.blockers(other, claim));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// In one order, so that two statements over the same rows do not wait for each other.
+fn claims(table: ObjectId, target: LockTarget<'_>) -> Vec<Claim> {
+    let named = |name: &[u8], is_exclusive: bool| ((table, Resource::Named(name.into())), is_exclusive);
+    let mut claims: Vec<Claim> = match target {
+        LockTarget::Shared(names) => names.iter().flatten().map(|name| named(name, false)).collect(),
+        LockTarget::Exclusive(names) => names.iter().flatten().map(|name| named(name, true)).collect(),
+        LockTarget::Rows(Some(keys)) if keys.is_empty() => vec![named(DEFINITION_LOCK, false)],
+        LockTarget::Rows(Some(keys)) if keys.len() <= MAX_ROWS => {
+            let rows = keys.iter().flatten().map(|key| ((table, Resource::Row(key.into())), true));
+            [named(DEFINITION_LOCK, false), ((table, Resource::AllRows), false)].into_iter().chain(rows).collect()
+        }
+        LockTarget::Rows(_) => vec![named(DEFINITION_LOCK, false), ((table, Resource::AllRows), true)],
+    };
+    claims.sort_unstable();
+    claims.dedup();
+    claims
+}
+
+/// Forgets that somebody waits, whatever ends the waiting.
+struct Waiting<'l>(&'l RowLocks, Owner);
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        let claim = self.0.state.lock().waits.remove(&self.1);
+        // Sharers may have yielded to it.
+        if claim.is_some_and(|((_, resource), is_exclusive)| is_exclusive && matches!(resource, Resource::Named(_))) {
+            self.0.released.notify_waiters();
+        }
+    }
+}
+
+impl RowLocks {
+    /// An owner without locks.
+    pub fn none(&self, owner: Owner) -> HeldHere {
+        HeldHere { locks: self.clone(), owner, claims: Vec::new() }
+    }
+
+    /// Waits for one claim. The statement's timeout bounds it, by dropping the call. Gives whether it had to wait.
+    async fn acquire(&self, owner: Owner, claim: &Claim) -> Result<bool> {
+        let mut waiting = None;
+        loop {
+            let released = self.released.notified();
+            tokio::pin!(released);
+            released.as_mut().enable();
+            {
+                let mut state = self.state.lock();
+                if state.blockers(owner, claim).is_empty() {
+                    state.take(owner, claim);
+                    state.waits.remove(&owner);
+                    return Ok(waiting.is_some());
+                }
+                state.wait(owner, claim)?;
+            }
+            waiting.get_or_insert_with(|| Waiting(self, owner));
+            released.await;
+        }
+    }
+}
+
+impl HeldHere {
+    /// Whether there are any.
+    pub fn is_empty(&self) -> bool {
+        self.claims.is_empty()
+    }
+
+    /// Locks something of a table if nobody is in the way: else it locks nothing and gives `false`.
+    pub fn try_lock(&mut self, table: ObjectId, target: LockTarget<'_>) -> bool {
+        let claims = claims(table, target);
+        let mut state = self.locks.state.lock();
+        let is_free = claims.iter().all(|claim| state.blockers(self.owner, claim).is_empty());
+        if is_free {
+            claims.iter().for_each(|claim| state.take(self.owner, claim));
+            self.claims.extend(claims);
+        }
+        is_free
+    }
+
+    /// Locks something of a table. Gives whether it had to wait: then what was read before may have changed.
+    pub async fn lock(&mut self, table: ObjectId, target: LockTarget<'_>) -> Result<bool> {
+        let mut waited = false;
+        for claim in claims(table, target) {
+            waited |= self.locks.acquire(self.owner, &claim).await?;
+            self.claims.push(claim);
+        }
+        Ok(waited)
+    }
+
+    /// Takes over the locks of another one of the same owner.
+    pub fn merge(&mut self, mut other: HeldHere) {
+        debug_assert_eq!(self.owner, other.owner);
+        self.claims.append(&mut other.claims);
+    }
+}
+
+impl Drop for HeldHere {
+    fn drop(&mut self) {
+        if self.is_empty() {
+            return;
+        }
+        let mut state = self.locks.state.lock();
+        self.claims.drain(..).for_each(|claim| state.release(self.owner, claim));
+        drop(state);
+        self.locks.released.notify_waiters();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use arrow::array::BinaryArray;
+    use eddyline_env::{clock, spawn};
+    use std::time::Duration;
+
+    const TABLE: ObjectId = ObjectId(1);
+
+    fn keys(all: &[&[u8]]) -> BinaryArray {
+        BinaryArray::from_vec(all.to_vec())
+    }
+
+    #[tokio::test]
+    async fn a_row_has_one_owner_until_it_is_given_back() {
+        let locks = RowLocks::default();
+        let (mut a, mut b) = (locks.none(1), locks.none(2));
+        assert!(!a.lock(TABLE, LockTarget::Rows(Some(&keys(&[b"x", b"y"])))).await.unwrap());
+        assert!(!a.lock(TABLE, LockTarget::Rows(Some(&keys(&[b"x"])))).await.unwrap(), "again");
+        assert!(!b.lock(TABLE, LockTarget::Rows(Some(&keys(&[b"z"])))).await.unwrap(), "other rows do not meet");
+        let taken = keys(&[b"y"]);
+        let waits = tokio::time::timeout(Duration::from_millis(20), b.lock(TABLE, LockTarget::Rows(Some(&taken))));
+        assert!(waits.await.is_err());
+        let later =
+            spawn::task("waiter", async move { b.lock(TABLE, LockTarget::Rows(Some(&keys(&[b"y"])))).await.map(|waited| (waited, b)) });
+        tokio::task::yield_now().await;
+        drop(a);
+        let (waited, b) = later.await.unwrap().unwrap();
+        assert!(waited);
+        drop(b);
+        let state = locks.state.lock();
+        assert!(state.holders.is_empty() && state.waits.is_empty());
+    }
+
+    #[test]
+    fn who_does_not_wait_gets_all_or_nothing() {
+        let locks = RowLocks::default();
+        let (mut a, mut b) = (locks.none(1), locks.none(2));
+        assert!(a.try_lock(TABLE, LockTarget::Rows(Some(&keys(&[b"x"])))));
+        assert!(!b.try_lock(TABLE, LockTarget::Rows(Some(&keys(&[b"w", b"x"])))) && !b.try_lock(TABLE, LockTarget::Rows(None)));
+        assert!(b.is_empty() && a.try_lock(TABLE, LockTarget::Rows(None)), "nothing was taken");
+        assert!(!b.try_lock(TABLE, LockTarget::Rows(Some(&keys(&[b"w"])))) && b.try_lock(ObjectId(2), LockTarget::Rows(None)));
+        drop(a);
+        assert!(b.try_lock(TABLE, LockTarget::Rows(Some(&keys(&[b"w"])))));
+    }
+
+    #[tokio::test]
+    async fn a_circle_of_waiters_is_an_error_for_who_closes_it() {
+        let locks = RowLocks::default();
+        let (mut a, mut b) = (locks.none(1), locks.none(2));
+        a.lock(TABLE, LockTarget::Rows(Some(&keys(&[b"x"])))).await.unwrap();
+        b.lock(TABLE, LockTarget::Rows(Some(&keys(&[b"y"])))).await.unwrap();
+        let waiting = spawn::task("waiter", async move { a.lock(TABLE, LockTarget::Rows(Some(&keys(&[b"y"])))).await });
+        clock::sleep(Duration::from_millis(10)).await;
+        assert_eq!(b.lock(TABLE, LockTarget::Rows(Some(&keys(&[b"x"])))).await.unwrap_err().sqlstate().0, "40P01");
+        drop(b);
+        assert!(waiting.await.unwrap().unwrap());
+    }
+
+    #[tokio::test]
+    async fn a_waiting_exclusive_lock_keeps_new_sharers_out() {
+        let locks = RowLocks::default();
+        let (mut a, mut b, mut c) = (locks.none(1), locks.none(2), locks.none(3));
+        let name = keys(&[b"n"]);
+        assert!(a.try_lock(TABLE, LockTarget::Shared(&name)) && !b.try_lock(TABLE, LockTarget::Exclusive(&name)));
+        let waiting = spawn::task("waiter", async move { b.lock(TABLE, LockTarget::Exclusive(&keys(&[b"n"]))).await });
+        clock::sleep(Duration::from_millis(10)).await;
+        assert!(!c.try_lock(TABLE, LockTarget::Shared(&name)));
+        assert!(a.try_lock(TABLE, LockTarget::Shared(&name)), "a holder does not wait for its waiter");
+        drop(a);
+        assert!(waiting.await.unwrap().unwrap());
+    }
+
+    #[tokio::test]
+    async fn many_rows_are_the_table() {
+        let locks = RowLocks::default();
+        let (mut a, mut b) = (locks.none(1), locks.none(2));
+        let many: Vec<Vec<u8>> = (0..=MAX_ROWS).map(|i| i.to_be_bytes().to_vec()).collect();
+        a.lock(TABLE, LockTarget::Rows(Some(&BinaryArray::from_iter_values(many)))).await.unwrap();
+        assert!(tokio::time::timeout(Duration::from_millis(20), b.lock(TABLE, LockTarget::Rows(Some(&keys(&[b"q"]))))).await.is_err());
+        assert!(!b.lock(ObjectId(2), LockTarget::Rows(Some(&keys(&[b"q"])))).await.unwrap());
+    }
+}

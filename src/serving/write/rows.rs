@@ -1,0 +1,535 @@
+//! What INSERT, UPDATE and DELETE write: computes the rows, checks NOT NULL, and evaluates RETURNING. Sends nothing.
+//!
+//! Rules, as in docs/sessions.md: INSERT of a row whose primary key exists replaces it (the last one, when a statement has several). Who runs a statement locks
+//! the rows that it touches ([`touched`]) and computes it again if they were changed in between ([`are_unchanged`]).
+
+use super::constraints::{self, row_text};
+use crate::cancel::Cancel;
+use crate::engine::Serving;
+use crate::failure::from_datafusion;
+use crate::lookup::{self, PointRead};
+use crate::numbers::SessionNumbers;
+use crate::pin::ReadPoint;
+use crate::query::QueryRun;
+use crate::reader::RelationReader;
+use crate::write::changes::{Changes, keys_of, row_id_column, weighted};
+use crate::write::declared_types;
+use crate::write::locks::MAX_ROWS;
+use arrow::array::{Array, ArrayRef, BinaryArray, BooleanArray, RecordBatch, UInt32Array, new_null_array};
+use arrow::compute::{concat_batches, filter_record_batch};
+use arrow::datatypes::{Field, Schema};
+use arrow_row::{RowConverter, SortField};
+use eddyline_env::spawn;
+use eddyline_expr::CompiledExpr;
+use eddyline_expr::bound::BoundQuery;
+use eddyline_protocol::control::{DmlChanges, DmlKind};
+use eddyline_protocol::plan::Expr;
+use eddyline_protocol::{ColumnDef, Relation, TableDesc};
+use eddyline_types::chunk::slice_bytes;
+use eddyline_types::{Error, ErrorKind, ObjectId, Result, SqlState};
+use futures::TryStreamExt;
+use std::collections::HashSet;
+use std::sync::Arc;
+
+/// Bytes of rows above which others do not wait for what is done with them.
+const HEAVY_BYTES: usize = 1 << 20;
+
+/// A bound DML statement.
+pub struct DmlRequest<'a> {
+    /// The table.
+    pub relation: ObjectId,
+    /// Which statement.
+    pub kind: DmlKind,
+    /// INSERT: the new rows, all columns in storage order but the hidden row id. DELETE: the stored rows. UPDATE: the stored rows followed by the new ones.
+    pub rows: &'a BoundQuery,
+    /// A shorter way to `rows`: the key that they come from (`None`: one row without columns), and expressions over its columns and the parameters.
+    pub short: Option<(Option<PointRead<'a>>, &'a [CompiledExpr])>,
+    /// Values of `$1`, `$2`, ...
+    pub parameters: &'a [ArrayRef],
+    /// Expressions over all columns of the relation, and the schema of their result.
+    pub returning: Option<(&'a [Expr], &'a arrow::datatypes::SchemaRef)>,
+    /// Ends it early.
+    pub cancel: &'a Cancel,
+    /// Columns of `rows` that get the next numbers of sequences, and where these come from.
+    pub numbered: Option<(&'a SessionNumbers, &'a [(usize, ObjectId)])>,
+}
+
+/// What a DML statement writes and returns.
+#[derive(Debug)]
+pub struct DmlRows {
+    /// For `DmlSink::write`.
+    pub changes: DmlChanges,
+    /// Rows inserted, updated or deleted, for the command tag.
+    pub affected: u64,
+    /// The rows of RETURNING.
+    pub returning: Option<RecordBatch>,
+}
+
+/// The rows of a statement's query and their bytes: at most `limit_bytes`. Texts have the lengths of their columns.
+pub async fn all_rows(serving: &Serving, point: &ReadPoint, request: &DmlRequest<'_>, limit_bytes: usize) -> Result<(RecordBatch, usize)> {
+    let (mut rows, bytes) = computed_rows(serving, point, request, limit_bytes).await?;
+    if let Some((numbers, numbered)) = request.numbered {
+        rows = numbers.fill(rows, numbered).await?;
+    }
+    let relation = point.relation(request.relation)?.0;
+    Ok((declared_types::fit(&relation, request.kind, rows)?, bytes))
+}
+
+async fn computed_rows(serving: &Serving, point: &ReadPoint, request: &DmlRequest<'_>, limit_bytes: usize) -> Result<(RecordBatch, usize)> {
+    if let Some((read, exprs)) = &request.short {
+        return Ok((short_rows(point, read.as_ref(), exprs, request).await?, 0));
+    }
+    let run = QueryRun {
+        query: request.rows,
+        parameters: request.parameters,
+        cancel: request.cancel,
+        optimize: true,
+        without_rule: "",
+        profile: None,
+    };
+    let mut rows = serving.query(point, run).await?;
+    let (mut batches, mut bytes) = (Vec::new(), 0);
+    let held = serving.reserve("rows that a statement changes");
+    while let Some(batch) = rows.rows.try_next().await? {
+        bytes += slice_bytes(&batch);
+        held.try_grow(slice_bytes(&batch)).map_err(from_datafusion)?;
+        if bytes > limit_bytes {
+            return Err(Error::new(
+                ErrorKind::User,
+                SqlState::OUT_OF_MEMORY,
+                format!("statement changes more than {limit_bytes} bytes of rows"),
+            )
+            .with_hint("Split it into statements that change fewer rows each."));
+        }
+        batches.push(batch);
+    }
+    let schema = rows.schema.clone();
+    let join = move || concat_batches(&schema, &batches);
+    let all = if bytes < HEAVY_BYTES { join()? } else { spawn::query(async move { join() }).await.map_err(given_up)?? };
+    Ok((all, bytes))
+}
+
+/// See [`DmlRequest::short`].
+async fn short_rows(
+    point: &ReadPoint,
+    read: Option<&PointRead<'_>>,
+    exprs: &[CompiledExpr],
+    request: &DmlRequest<'_>,
+) -> Result<RecordBatch> {
+    let stored = match read {
+        Some(read) => Some(lookup::read(point, read).await?),
+        None => None,
+    };
+    let rows = stored.as_ref().map_or(1, RecordBatch::num_rows);
+    let mut columns: Vec<ArrayRef> = stored.iter().flat_map(|b| b.columns()).cloned().collect();
+    let repeated = UInt32Array::from(vec![0; rows]);
+    columns
+        .extend(request.parameters.iter().map(|p| arrow::compute::take(p, &repeated, None)).collect::<std::result::Result<Vec<_>, _>>()?);
+    let fields: Vec<Field> = columns.iter().enumerate().map(|(i, c)| Field::new(format!("c{i}"), c.data_type().clone(), true)).collect();
+    let options = arrow::array::RecordBatchOptions::new().with_row_count(Some(rows));
+    let input = RecordBatch::try_new_with_options(Arc::new(Schema::new(fields)), columns, &options)?;
+    let output = exprs.iter().zip(request.rows.output.fields()).map(|(expr, field)| {
+        let column = expr.evaluate_strict(&input)?;
+        if column.data_type() == field.data_type() { Ok(column) } else { eddyline_expr::assignment::assign(&column, field.data_type()) }
+    });
+    let output = output.collect::<Result<Vec<_>>>()?;
+    Ok(RecordBatch::try_new_with_options(request.rows.output.clone(), output, &options)?)
+}
+
+/// Computes what a statement writes. At most `limit_bytes` of rows.
+pub async fn compute(serving: &Serving, point: &ReadPoint, request: DmlRequest<'_>, limit_bytes: usize) -> Result<DmlRows> {
+    let (all, bytes) = all_rows(serving, point, &request, limit_bytes).await?;
+    let relation = point.relation(request.relation)?.0;
+    if request.kind == DmlKind::Update && !relation.key.is_empty() {
+        check_keys_free(point, &relation, &all).await?;
+    }
+    if bytes < HEAVY_BYTES {
+        return from_rows(&relation, request.kind, all, request.returning, request.cancel);
+    }
+    let returning = request.returning.map(|(exprs, output)| (exprs.to_vec(), output.clone()));
+    let (kind, cancel) = (request.kind, request.cancel.clone());
+    let finish = spawn::query(async move {
+        let returning = returning.as_ref().map(|(exprs, output)| (exprs.as_slice(), output));
+        from_rows(&relation, kind, all, returning, &cancel)
+    });
+    finish.await.map_err(given_up)?
+}
+
+fn given_up(error: impl std::fmt::Display) -> Error {
+    Error::internal(format!("the rows of a statement were given up: {error}"))
+}
+
+/// The table keys of all rows that changes are about, unless these are too many to be locked one by one; new rows without a key have none.
+pub fn touched(relation: &Relation, desc: &TableDesc, changes: &DmlChanges) -> Result<Option<BinaryArray>> {
+    let inserts = if row_id_column(relation).is_some() { &[][..] } else { changes.inserts.as_slice() };
+    let all = inserts.iter().chain(&changes.changes);
+    if all.clone().map(|c| c.num_rows()).sum::<usize>() > MAX_ROWS {
+        return Ok(None);
+    }
+    all_touched(relation, desc, changes).map(Some)
+}
+
+/// The same however many there are.
+pub fn all_touched(relation: &Relation, desc: &TableDesc, changes: &DmlChanges) -> Result<BinaryArray> {
+    let inserts = if row_id_column(relation).is_some() { &[][..] } else { changes.inserts.as_slice() };
+    let all = inserts.iter().chain(&changes.changes).map(|c| keys_of(desc, c.batch())).collect::<Result<Vec<_>>>()?;
+    Ok(all.iter().flat_map(|keys| keys.iter()).collect())
+}
+
+/// Whether rows of a table are the same at both points. Many rows (`None`) are not compared: then any new epoch counts.
+pub async fn are_unchanged(before: &ReadPoint, now: &ReadPoint, table: ObjectId, keys: Option<&BinaryArray>) -> Result<bool> {
+    let stored = |point: &ReadPoint| RelationReader::new(&point.clone().with_changes(Changes::default()), table);
+    let (before, now) = (stored(before)?, stored(now)?);
+    if before.epoch() == now.epoch() {
+        return Ok(true);
+    }
+    let Some(keys) = keys else { return Ok(false) };
+    let all: Vec<usize> = (0..before.schema().fields().len().min(now.schema().fields().len())).collect();
+    let (before, now) = (before.get(keys, &all).await?, now.get(keys, &all).await?);
+    Ok(before.0 == now.0 && before.1.columns() == now.1.columns())
+}
+
+/// An UPDATE that moves a row to the key of a row that it does not touch is refused.
+async fn check_keys_free(point: &ReadPoint, relation: &Relation, rows: &RecordBatch) -> Result<()> {
+    let width = relation.columns.len();
+    let key = |from: usize| relation.key.iter().map(|c| rows.column(from + c).clone()).collect::<Vec<_>>();
+    let (old, new) = (key(0), key(width));
+    let (old_bytes, new_bytes) = (row_bytes(&old)?, row_bytes(&new)?);
+    let vacated: HashSet<&[u8]> = (0..rows.num_rows()).map(|i| old_bytes.row(i).data()).collect();
+    let moved: Vec<u32> = (0..rows.num_rows()).filter(|i| !vacated.contains(new_bytes.row(*i).data())).map(|i| i as u32).collect();
+    if moved.is_empty() {
+        return Ok(());
+    }
+    let reader = RelationReader::new(point, relation.id)?;
+    let moved = arrow::compute::take_record_batch(rows, &UInt32Array::from(moved))?;
+    let columns: Vec<ArrayRef> = reader.desc().key.iter().map(|k| moved.column(width + k.column).clone()).collect();
+    if columns.iter().any(|c| c.logical_null_count() > 0) {
+        return Ok(());
+    }
+    let keys = reader.desc().key_codec()?.encode(&columns, moved.num_rows())?;
+    match reader.get(&keys, &[]).await?.0.first() {
+        Some(taken) => {
+            let values = RecordBatch::try_new(
+                loose_schema(relation, &relation.key),
+                relation.key.iter().map(|c| moved.column(width + c).clone()).collect(),
+            )?;
+            Err(duplicate_key(relation, &values, *taken))
+        }
+        None => Ok(()),
+    }
+}
+
+/// New rows that are already there (COPY, REST) as their columns store them: `rows` as for [`DmlRequest::rows`].
+pub fn fitted(relation: &Relation, rows: RecordBatch) -> Result<RecordBatch> {
+    declared_types::fit(relation, DmlKind::Insert, rows)
+}
+
+/// What an INSERT of such rows writes.
+pub fn from_given(relation: &Relation, rows: RecordBatch, cancel: &Cancel) -> Result<DmlRows> {
+    from_rows(relation, DmlKind::Insert, fitted(relation, rows)?, None, cancel)
+}
+
+/// What an UPDATE writes that turns stored rows into others.
+pub async fn from_update(point: &ReadPoint, relation: &Relation, old: &RecordBatch, new: Vec<ArrayRef>) -> Result<DmlChanges> {
+    let halves = declared_types::fit(relation, DmlKind::Update, positional([old.columns().to_vec(), new].concat(), old.num_rows())?)?;
+    check_keys_free(point, relation, &halves).await?;
+    Ok(update(relation, &halves)?.0)
+}
+
+/// What a DELETE of stored rows writes.
+pub fn from_delete(rows: &RecordBatch) -> Result<DmlChanges> {
+    Ok(DmlChanges::new(Vec::new(), weighted(rows, -1)?))
+}
+
+/// Nullable columns without names.
+pub(crate) fn positional(columns: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
+    let fields: Vec<Field> = columns.iter().enumerate().map(|(i, c)| Field::new(format!("c{i}"), c.data_type().clone(), true)).collect();
+    let options = arrow::array::RecordBatchOptions::new().with_row_count(Some(rows));
+    Ok(RecordBatch::try_new_with_options(Arc::new(Schema::new(fields)), columns, &options)?)
+}
+
+/// New rows with all stored columns: a row id is NULL.
+pub fn with_row_id(relation: &Relation, rows: &RecordBatch) -> Result<RecordBatch> {
+    let mut columns = rows.columns().to_vec();
+    if let Some(position) = row_id_column(relation) {
+        columns.insert(position.min(columns.len()), new_null_array(&relation.columns[position].data_type, rows.num_rows()));
+    }
+    if columns.len() == relation.columns.len() { positional(columns, rows.num_rows()) } else { Err(altered(relation)) }
+}
+
+/// The same for rows whose texts have their lengths.
+pub fn from_rows(
+    relation: &Relation,
+    kind: DmlKind,
+    rows: RecordBatch,
+    returning: Option<(&[Expr], &arrow::datatypes::SchemaRef)>,
+    cancel: &Cancel,
+) -> Result<DmlRows> {
+    let affected = rows.num_rows() as u64;
+    let width = relation.columns.len();
+    let stored: Vec<usize> = (0..width).collect();
+    let (changes, visible) = match kind {
+        DmlKind::Insert => insert(relation, rows, cancel)?,
+        DmlKind::Delete => {
+            let rows = renamed(relation, &stored, &rows, 0)?;
+            (DmlChanges::new(Vec::new(), weighted(&rows, -1)?), rows)
+        }
+        DmlKind::Update => update(relation, &rows)?,
+    };
+    let returning = match returning {
+        Some((exprs, output)) => Some(evaluate(exprs, output, &visible)?),
+        None => None,
+    };
+    Ok(DmlRows { changes, affected, returning })
+}
+
+/// The changes of an INSERT, and its rows with all columns of the relation for RETURNING (a row id is NULL there).
+fn insert(relation: &Relation, rows: RecordBatch, cancel: &Cancel) -> Result<(DmlChanges, RecordBatch)> {
+    let row_id = row_id_column(relation);
+    let given: Vec<usize> = (0..relation.columns.len()).filter(|i| Some(*i) != row_id).collect();
+    let rows = renamed(relation, &given, &rows, 0)?;
+    check_not_null(relation, &given, &rows)?;
+    let mut columns: Vec<ArrayRef> = rows.columns().to_vec();
+    if let Some(position) = row_id {
+        columns.insert(position, new_null_array(&relation.columns[position].data_type, rows.num_rows()));
+    }
+    let rows = match row_id {
+        Some(_) => rows,
+        None => last_of_each_key(relation, rows, cancel)?,
+    };
+    let visible = RecordBatch::try_new(loose_schema(relation, &(0..relation.columns.len()).collect::<Vec<_>>()), columns)?;
+    Ok((DmlChanges::new(weighted(&rows, 1)?, Vec::new()), visible))
+}
+
+/// The changes of an UPDATE: rows that do not change are left out.
+fn update(relation: &Relation, rows: &RecordBatch) -> Result<(DmlChanges, RecordBatch)> {
+    let width = relation.columns.len();
+    let stored: Vec<usize> = (0..width).collect();
+    let old = renamed(relation, &stored, rows, 0)?;
+    let new = renamed(relation, &stored, rows, width)?;
+    check_not_null(relation, &stored, &new)?;
+    check_keys_differ(relation, &new)?;
+    let changed = rows_that_differ(&old, &new)?;
+    let mut changes = weighted(&filter_record_batch(&old, &changed)?, -1)?;
+    changes.extend(weighted(&filter_record_batch(&new, &changed)?, 1)?);
+    Ok((DmlChanges::new(Vec::new(), changes), new))
+}
+
+/// Schema of some columns, all nullable: constraints are checked here, with better words than Arrow's.
+fn loose_schema(relation: &Relation, columns: &[usize]) -> arrow::datatypes::SchemaRef {
+    let columns: Vec<ColumnDef> = columns.iter().map(|i| ColumnDef { nullable: true, ..relation.columns[*i].clone() }).collect();
+    eddyline_protocol::catalog::schema_of(&columns)
+}
+
+/// What is told when rows were computed for other columns than the table has now.
+pub fn altered(relation: &Relation) -> Error {
+    Error::new(ErrorKind::Conflict, SqlState::SERIALIZATION_FAILURE, format!("table \"{}\" was altered at the same time", relation.name))
+        .with_hint("Run the statement again.")
+}
+
+/// Columns `from..` of a result as the given columns of the relation.
+fn renamed(relation: &Relation, columns: &[usize], rows: &RecordBatch, from: usize) -> Result<RecordBatch> {
+    let arrays = rows.columns().get(from..from + columns.len());
+    let arrays = arrays.ok_or_else(|| altered(relation))?;
+    let options = arrow::array::RecordBatchOptions::new().with_row_count(Some(rows.num_rows()));
+    Ok(RecordBatch::try_new_with_options(loose_schema(relation, columns), arrays.to_vec(), &options)?)
+}
+
+/// NOT NULL and PRIMARY KEY: neither may hold NULL.
+fn check_not_null(relation: &Relation, columns: &[usize], rows: &RecordBatch) -> Result<()> {
+    for (array, position) in rows.columns().iter().zip(columns) {
+        let column = &relation.columns[*position];
+        let required = column.is_required() || relation.key.contains(position);
+        if column.hidden || !required || array.logical_null_count() == 0 {
+            continue;
+        }
+        let nulls = array.logical_nulls();
+        let row = (0..array.len()).find(|i| nulls.as_ref().is_some_and(|n| n.is_null(*i))).unwrap_or(0);
+        let shown: Vec<usize> = (0..columns.len()).filter(|at| !relation.columns[columns[*at]].hidden).collect();
+        return Err(constraints::null_value(relation, &column.name, &rows.project(&shown)?, row));
+    }
+    Ok(())
+}
+
+pub(super) fn row_bytes(columns: &[ArrayRef]) -> Result<arrow_row::Rows> {
+    let fields = columns.iter().map(|c| SortField::new(c.data_type().clone())).collect();
+    Ok(RowConverter::new(fields)?.convert_columns(columns)?)
+}
+
+/// Keeps the last row of each key: inside an epoch rows have no order, so a statement that has two for one key must decide by itself.
+fn last_of_each_key(relation: &Relation, rows: RecordBatch, cancel: &Cancel) -> Result<RecordBatch> {
+    if relation.key.is_empty() || rows.num_rows() < 2 {
+        return Ok(rows);
+    }
+    let keys = row_bytes(&relation.key.iter().map(|i| rows.column(*i).clone()).collect::<Vec<_>>())?;
+    let mut seen = HashSet::with_capacity(rows.num_rows());
+    let mut kept: Vec<u32> = Vec::with_capacity(rows.num_rows());
+    for i in (0..rows.num_rows()).rev() {
+        if i % 65536 == 0 {
+            cancel.check()?;
+        }
+        if seen.insert(keys.row(i).data()) {
+            kept.push(i as u32);
+        }
+    }
+    if kept.len() == rows.num_rows() {
+        return Ok(rows);
+    }
+    kept.reverse();
+    Ok(arrow::compute::take_record_batch(&rows, &UInt32Array::from(kept))?)
+}
+
+/// An UPDATE that gives two rows one key is refused, as in Postgres.
+fn check_keys_differ(relation: &Relation, new: &RecordBatch) -> Result<()> {
+    if relation.key.is_empty() {
+        return Ok(());
+    }
+    let keys = row_bytes(&relation.key.iter().map(|i| new.column(*i).clone()).collect::<Vec<_>>())?;
+    let mut seen = HashSet::with_capacity(new.num_rows());
+    for i in 0..new.num_rows() {
+        if !seen.insert(keys.row(i).data().to_vec()) {
+            return Err(duplicate_key(relation, &new.project(&relation.key)?, i));
+        }
+    }
+    Ok(())
+}
+
+/// 23505; `values` are key columns.
+pub(crate) fn duplicate_key(relation: &Relation, values: &RecordBatch, row: usize) -> Error {
+    let names: Vec<&str> = relation.key.iter().map(|c| relation.columns[*c].name.as_str()).collect();
+    constraints::duplicate(relation, &relation.key_name(), &format!("({})=({})", names.join(", "), row_text(values.columns(), row)))
+}
+
+fn rows_that_differ(old: &RecordBatch, new: &RecordBatch) -> Result<BooleanArray> {
+    let (old, new) = (row_bytes(old.columns())?, row_bytes(new.columns())?);
+    Ok((0..old.num_rows()).map(|i| Some(old.row(i).data() != new.row(i).data())).collect())
+}
+
+fn evaluate(exprs: &[Expr], output: &arrow::datatypes::SchemaRef, rows: &RecordBatch) -> Result<RecordBatch> {
+    let mut columns = Vec::with_capacity(exprs.len());
+    for expr in exprs {
+        columns.push(CompiledExpr::compile(&expr.bytes, rows.schema_ref())?.evaluate_strict(rows)?);
+    }
+    let options = arrow::array::RecordBatchOptions::new().with_row_count(Some(rows.num_rows()));
+    Ok(RecordBatch::try_new_with_options(output.clone(), columns, &options)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use arrow::array::{Int64Array, StringArray};
+    use arrow::datatypes::DataType;
+    use eddyline_protocol::RelationKind;
+
+    fn relation(key: Vec<usize>) -> Relation {
+        let mut columns = vec![ColumnDef::new("k", DataType::Int64), ColumnDef::new("v", DataType::Utf8)];
+        if key.is_empty() {
+            columns.push(ColumnDef { hidden: true, nullable: false, ..ColumnDef::new("_row_id", DataType::Int64) });
+        } else {
+            columns[0].nullable = false;
+        }
+        Relation {
+            id: ObjectId(1),
+            schema_name: "public".into(),
+            name: "t".into(),
+            kind: RelationKind::Table,
+            columns,
+            key,
+            append_only: false,
+            spec: None,
+            definition: String::new(),
+            query: None,
+            depends_on: Vec::new(),
+            table: None,
+            owner: "root".into(),
+            created_ms: 0,
+            sequence: None,
+            function: None,
+            index: None,
+            subscription: None,
+            needs_migration: false,
+            time: Default::default(),
+            rules: Default::default(),
+        }
+    }
+
+    #[test]
+    fn texts_that_are_too_long_are_refused_unless_only_blanks_are() {
+        let mut relation = relation(vec![0]);
+        relation.columns[1].length = Some(eddyline_protocol::TextLength { chars: 2, blanks_ignored: false });
+        let insert = |text| from_given(&relation, batch(vec![longs(vec![Some(1)]), texts(vec![text])]), &Cancel::default());
+        let written = |text| insert(text).map(|rows| rows.changes.inserts[0].batch().column(1).clone()).expect("it fits");
+        for (given, kept) in [(Some("äö"), Some("äö")), (Some("a    "), Some("a ")), (Some(""), Some("")), (None, None)] {
+            assert_eq!(&written(given), &texts(vec![kept]));
+        }
+        let error = insert(Some("äöü")).expect_err("three characters");
+        assert_eq!((error.sqlstate(), error.message()), (SqlState::STRING_TRUNCATION, "value too long for type character varying(2)"));
+    }
+
+    fn batch(columns: Vec<ArrayRef>) -> RecordBatch {
+        let fields: Vec<Field> =
+            columns.iter().enumerate().map(|(i, c)| Field::new(format!("x{i}"), c.data_type().clone(), true)).collect();
+        RecordBatch::try_new(Arc::new(Schema::new(fields)), columns).expect("columns fit")
+    }
+
+    fn longs(values: Vec<Option<i64>>) -> ArrayRef {
+        Arc::new(Int64Array::from(values))
+    }
+
+    fn texts(values: Vec<Option<&str>>) -> ArrayRef {
+        Arc::new(StringArray::from(values))
+    }
+
+    #[test]
+    fn an_insert_keeps_the_last_row_of_a_key_and_counts_all() {
+        let rows = batch(vec![longs(vec![Some(1), Some(2), Some(1)]), texts(vec![Some("a"), Some("b"), Some("c")])]);
+        let out = from_rows(&relation(vec![0]), DmlKind::Insert, rows, None, &Cancel::default()).expect("valid rows");
+        assert_eq!(out.affected, 3);
+        let chunk = &out.changes.inserts[0];
+        assert_eq!(chunk.batch().columns(), [longs(vec![Some(2), Some(1)]), texts(vec![Some("b"), Some("c")])]);
+        assert!(chunk.weights().is_none());
+    }
+
+    #[test]
+    fn a_table_without_a_key_keeps_every_row_and_gets_no_row_id_here() {
+        let rows = batch(vec![longs(vec![Some(1), Some(1), None]), texts(vec![Some("a"), Some("a"), None])]);
+        let out = from_rows(&relation(vec![]), DmlKind::Insert, rows, None, &Cancel::default()).expect("valid rows");
+        assert_eq!(out.changes.inserts[0].num_rows(), 3);
+        assert_eq!(out.changes.inserts[0].batch().num_columns(), 2);
+    }
+
+    #[test]
+    fn nulls_in_a_key_are_refused_with_the_row() {
+        let rows = batch(vec![longs(vec![Some(1), None]), texts(vec![Some("a"), Some("b")])]);
+        let error = from_rows(&relation(vec![0]), DmlKind::Insert, rows, None, &Cancel::default()).expect_err("NULL in a key");
+        assert_eq!(error.sqlstate(), SqlState::NOT_NULL_VIOLATION);
+        assert_eq!(error.detail(), Some("Failing row contains (null, b)."));
+        assert_eq!(error.message(), "null value in column \"k\" of relation \"t\" violates not-null constraint");
+    }
+
+    #[test]
+    fn an_update_writes_both_halves_of_what_changes() {
+        let rows = batch(vec![
+            longs(vec![Some(1), Some(2)]),
+            texts(vec![Some("a"), Some("b")]),
+            longs(vec![Some(1), Some(2)]),
+            texts(vec![Some("a"), Some("z")]),
+        ]);
+        let out = from_rows(&relation(vec![0]), DmlKind::Update, rows, None, &Cancel::default()).expect("valid rows");
+        assert_eq!(out.affected, 2);
+        let changes: Vec<(i64, i64)> = out
+            .changes
+            .changes
+            .iter()
+            .flat_map(|c| {
+                let keys = c.column(0).as_any().downcast_ref::<Int64Array>().expect("longs").clone();
+                (0..c.num_rows()).map(|i| (keys.value(i), c.weight(i))).collect::<Vec<_>>()
+            })
+            .collect();
+        assert_eq!(changes, [(2, -1), (2, 1)]);
+        let twice =
+            batch(vec![longs(vec![Some(1), Some(2)]), texts(vec![None, None]), longs(vec![Some(3), Some(3)]), texts(vec![None, None])]);
+        let error = from_rows(&relation(vec![0]), DmlKind::Update, twice, None, &Cancel::default()).expect_err("two rows, one key");
+        assert_eq!((error.sqlstate(), error.detail()), (SqlState::UNIQUE_VIOLATION, Some("Key (k)=(3) already exists.")));
+    }
+}

@@ -1,0 +1,87 @@
+//! Advisory locks. In a cluster they are kept where the locks of one hidden table are, so all frontends meet there.
+
+use super::{Pending, SessionControl, void};
+use crate::run::once;
+use crate::write::locks;
+use arrow::array::BinaryArray;
+use arrow::datatypes::DataType;
+use eddyline_protocol::control::LockTarget;
+use eddyline_serving::Held;
+use eddyline_serving::system::functions::{number, volatile};
+use eddyline_serving::system::{ScalarUDF, ScalarValue};
+use eddyline_types::{Error, ObjectId, Result, SqlState};
+use std::sync::Arc;
+
+/// Which function of the family.
+#[derive(Clone, Copy)]
+struct LockRequest {
+    waits: bool,
+    ends_with_transaction: bool,
+    is_exclusive: bool,
+}
+
+impl SessionControl {
+    /// The name of a key, which is one `bigint` or two `integer`s; `None`: it has a NULL.
+    fn lock_name(&self, arguments: &[ScalarValue]) -> Result<Option<Vec<u8>>> {
+        let key: Option<Vec<i64>> = arguments.iter().map(|argument| number(Some(argument))).collect();
+        if !(1..=2).contains(&arguments.len()) || key.is_none() && !arguments.iter().any(ScalarValue::is_null) {
+            return Err(Error::user(SqlState::UNDEFINED_FUNCTION, "an advisory lock takes one bigint or two integers"));
+        }
+        Ok(key.map(|key| format!("{key:?}{}", self.entry.options().database).into_bytes()))
+    }
+
+    async fn lock(&self, name: Vec<u8>, request: LockRequest) -> Result<bool> {
+        let mut held = self.frontend.no_locks(self.entry.key().process_id);
+        let home = if matches!(held, Held::Here(_)) { ObjectId(0) } else { once::own_table(&self.frontend, "advisory_locks").await?.id };
+        let names = BinaryArray::from_iter_values([&name]);
+        let target = if request.is_exclusive { LockTarget::Exclusive(&names) } else { LockTarget::Shared(&names) };
+        if request.waits {
+            let millis = self.state.lock().lock_timeout_ms;
+            locks::wait(&mut held, home, target, millis).await?;
+        } else if !held.try_lock(home, target).await? {
+            return Ok(false);
+        }
+        if request.ends_with_transaction {
+            return self.defer(Pending::Lock(held)).await.map(|()| true);
+        }
+        self.state.lock().advisory.entry((name, request.is_exclusive)).or_default().push(held);
+        Ok(true)
+    }
+
+    fn unlock(&self, name: Vec<u8>, is_exclusive: bool) -> bool {
+        let (mut state, key) = (self.state.lock(), (name, is_exclusive));
+        let was_held = state.advisory.get_mut(&key).and_then(Vec::pop).is_some();
+        if state.advisory.get(&key).is_some_and(Vec::is_empty) {
+            state.advisory.remove(&key);
+        }
+        was_held
+    }
+}
+
+pub(super) fn functions(control: &Arc<SessionControl>) -> Vec<ScalarUDF> {
+    let mut all = Vec::new();
+    for (suffix, is_exclusive) in [("", true), ("_shared", false)] {
+        for (name, waits, ends_with_transaction) in [
+            ("pg_advisory_lock", true, false),
+            ("pg_advisory_xact_lock", true, true),
+            ("pg_try_advisory_lock", false, false),
+            ("pg_try_advisory_xact_lock", false, true),
+        ] {
+            let (own, request) = (control.clone(), LockRequest { waits, ends_with_transaction, is_exclusive });
+            all.push(volatile(&format!("{name}{suffix}"), if waits { DataType::Utf8 } else { DataType::Boolean }, move |row| {
+                let Some(name) = own.lock_name(row)? else { return Ok(None) };
+                own.block_on(own.lock(name, request)).map(|is_locked| if waits { void() } else { Some(is_locked.into()) })
+            }));
+        }
+        let own = control.clone();
+        all.push(volatile(&format!("pg_advisory_unlock{suffix}"), DataType::Boolean, move |row| {
+            Ok(own.lock_name(row)?.map(|name| own.unlock(name, is_exclusive).into()))
+        }));
+    }
+    let own = control.clone();
+    all.push(volatile("pg_advisory_unlock_all", DataType::Utf8, move |_| {
+        own.state.lock().advisory.clear();
+        Ok(void())
+    }));
+    all
+}

@@ -1,0 +1,142 @@
+//! What a session shares with the functions that its queries call: advisory locks, LISTEN and NOTIFY, and signals to other sessions.
+
+mod advisory;
+mod notify;
+
+pub(crate) use notify::Relay;
+
+use crate::frontend::Frontend;
+use crate::outcome::Notice;
+use crate::registry::Entry;
+use arrow::datatypes::DataType;
+use eddyline_env::{clock, spawn};
+use eddyline_serving::system::functions::{number, string, volatile};
+use eddyline_serving::system::{ScalarUDF, ScalarValue};
+use eddyline_serving::{CancelReason, Held};
+use eddyline_types::{Error, Result, SqlState};
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// See the module's documentation.
+pub(crate) struct SessionControl {
+    frontend: Frontend,
+    entry: Arc<Entry>,
+    state: Mutex<ControlState>,
+}
+
+#[derive(Default)]
+struct ControlState {
+    is_in_transaction: bool,
+    lock_timeout_ms: u64,
+    /// Advisory locks of the session, by name and exclusive mode: one for each time that it was taken.
+    advisory: HashMap<(Vec<u8>, bool), Vec<Held>>,
+    /// What ends with the transaction, in order.
+    pending: Vec<Pending>,
+}
+
+enum Pending {
+    Lock(#[allow(dead_code, reason = "it is held")] Held),
+    Listen(Option<String>, bool),
+    Notify(eddyline_protocol::catalog::Notification),
+}
+
+impl SessionControl {
+    pub fn new(frontend: Frontend, entry: Arc<Entry>) -> Self {
+        SessionControl { frontend, entry, state: Mutex::default() }
+    }
+
+    pub fn begin_statement(&self, is_in_transaction: bool, lock_timeout_ms: u64) {
+        let mut state = self.state.lock();
+        (state.is_in_transaction, state.lock_timeout_ms) = (is_in_transaction, lock_timeout_ms);
+    }
+
+    /// For a savepoint.
+    pub fn pending(&self) -> usize {
+        self.state.lock().pending.len()
+    }
+
+    /// ROLLBACK TO SAVEPOINT.
+    pub fn truncate(&self, pending: usize) {
+        self.state.lock().pending.truncate(pending);
+    }
+
+    /// DISCARD ALL, and the end of the session.
+    pub fn reset(&self) {
+        *self.state.lock() = ControlState::default();
+        self.entry.inbox().set_channels(std::collections::BTreeSet::clear);
+    }
+
+    /// Adds something to the transaction. Outside one it takes effect at once.
+    async fn defer(&self, pending: Pending) -> Result<()> {
+        if self.state.lock().is_in_transaction {
+            self.state.lock().pending.push(pending);
+            return Ok(());
+        }
+        self.commit(vec![pending]).await
+    }
+
+    /// Returns a warning if notifications of a committed transaction may be lost.
+    pub async fn end_transaction(&self, is_committed: bool) -> Vec<Notice> {
+        let pending = std::mem::take(&mut self.state.lock().pending);
+        let sent = if is_committed { self.commit(pending).await } else { Ok(()) };
+        sent.err()
+            .map(|error| Notice::warning("01000", format!("notifications may not have been sent: {}", error.message())))
+            .into_iter()
+            .collect()
+    }
+
+    /// Runs something that waits, from a function. Queries have threads of their own.
+    fn block_on<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
+        spawn::waiting(|| spawn::handle().block_on(self.entry.cancel().race(work)))
+    }
+
+    /// `pg_cancel_backend` and `pg_terminate_backend`, for the sessions of this frontend.
+    fn signal(&self, user: &str, process_id: i64, terminates: bool) -> Result<bool> {
+        let entries = self.frontend.registry().entries();
+        let Some(other) = entries.iter().find(|other| i64::from(other.key().process_id) == process_id) else { return Ok(false) };
+        let (catalog, owner) = (self.frontend.catalog(), other.options().user.as_str());
+        if !catalog.is_superuser(user) && (catalog.is_superuser(owner) || !catalog.roles_of(user).contains(owner)) {
+            return Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, "must be a member of the role whose session is signaled"));
+        }
+        if terminates {
+            other.terminate()
+        } else {
+            other.cancel().cancel(CancelReason::User)
+        }
+        Ok(true)
+    }
+}
+
+/// What a function without a result gives.
+fn void() -> Option<ScalarValue> {
+    Some(ScalarValue::Utf8(Some(String::new())))
+}
+
+/// The functions, for a user.
+pub(crate) fn functions(control: &Arc<SessionControl>, user: &str) -> Vec<ScalarUDF> {
+    let mut all = advisory::functions(control);
+    for (name, terminates) in [("pg_cancel_backend", false), ("pg_terminate_backend", true)] {
+        let (control, user) = (control.clone(), user.to_owned());
+        all.push(volatile(name, DataType::Boolean, move |row| {
+            number(row.first()).map(|id| control.signal(&user, id, terminates).map(ScalarValue::from)).transpose()
+        }));
+    }
+    let own = control.clone();
+    all.push(volatile("pg_notify", DataType::Utf8, move |row| {
+        own.block_on(own.notify(&string(row.first()).unwrap_or_default(), &string(row.get(1)).unwrap_or_default())).map(|()| void())
+    }));
+    let own = control.clone();
+    all.push(volatile("pg_sleep", DataType::Utf8, move |row| {
+        let seconds = row.first().and_then(|value| eddyline_expr::assignment::assign(&value.to_array().ok()?, &DataType::Float64).ok());
+        let Some(ScalarValue::Float64(Some(seconds))) = seconds.and_then(|array| ScalarValue::try_from_array(&array, 0).ok()) else {
+            return Ok(None);
+        };
+        own.block_on(async {
+            clock::sleep(Duration::from_secs_f64(seconds.clamp(0.0, 1e9).max(0.0))).await;
+            Ok(void())
+        })
+    }));
+    all
+}

@@ -1,0 +1,207 @@
+//! CREATE of a relation.
+
+use super::{DdlRun, staging};
+use crate::coordinator::Coordinator;
+use crate::outcome::{Notice, Outcome};
+use crate::run::copy::quoted;
+use crate::run::{capture, jobs};
+use crate::session::Session;
+use crate::write::commit;
+use eddyline_connect::Redactor;
+use eddyline_env::{clock, spawn};
+use eddyline_protocol::catalog::CatalogChange;
+use eddyline_protocol::database::stored_schema;
+use eddyline_protocol::plan::Head;
+use eddyline_protocol::{ConnectorSpec, FragmentGraph, Relation, RelationKind};
+use eddyline_raft_meta::command::NewRelation;
+use eddyline_serving::Cancel;
+use eddyline_sql::statement::CreateRelation;
+use eddyline_types::{ObjectId, Result, SqlState};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Whether a CREATE returns before its job has its rows.
+pub(crate) fn is_in_background(session: &Session, create: &CreateRelation) -> bool {
+    create.relation.kind == RelationKind::MaterializedView && session.variables.is_on("background_ddl") && !create.exists
+}
+
+/// A relation as meta takes it.
+pub(crate) fn new_relation(session: &Session, create: &CreateRelation) -> Result<NewRelation> {
+    let stored = |relation: &Relation| Relation {
+        schema_name: stored_schema(session.database(), &relation.schema_name),
+        created_ms: clock::unix_millis(),
+        ..relation.clone()
+    };
+    let new = NewRelation::new(stored(&create.relation), create.graph.clone(), session.variables.shards()?);
+    Ok(NewRelation { sequences: create.sequences.iter().map(stored).collect(), ..new })
+}
+
+impl DdlRun<'_> {
+    pub(super) async fn create(&mut self, create: &CreateRelation) -> Result<()> {
+        if create.exists {
+            let message = format!("relation \"{}\" already exists, skipping", create.relation.name);
+            self.notices.push(Notice { sqlstate: "42P07", ..Notice::notice(message) });
+            return Ok(());
+        }
+        if is_in_background(self.session, create) {
+            if !self.session.transaction.is_open() {
+                self.notices.extend(jobs::in_background(self.session, create, self.cancel).await?);
+                return Ok(());
+            }
+            self.notices.push(Notice::notice("background_ddl has no effect inside a transaction block"));
+        }
+        let named = capture::with_generated_names(&self.session.view.stored(), create)?;
+        let (id, relation) = (self.build(named.as_ref().unwrap_or(create)).await?, &create.relation);
+        if self.session.transaction.is_open() {
+            self.session.view.push(CatalogChange::Publish((id.0..=id.0 + create.sequences.len() as u32).map(ObjectId).collect()))?;
+        }
+        self.captures.extend((relation.is_capture() || relation.captured_from().is_some()).then_some(id));
+        if relation.kind == RelationKind::Table {
+            self.new_table = id;
+        }
+        Ok(())
+    }
+
+    /// Returns when the relation can be read: a view has taken in what was there. In a transaction it is staged.
+    pub(super) async fn build(&mut self, create: &CreateRelation) -> Result<ObjectId> {
+        let (session, cancel, relation) = (&mut *self.session, self.cancel, &create.relation);
+        self.notices.extend(create.notices.iter().map(Notice::notice));
+        if let Some(spec) = &relation.spec {
+            check_connector(session, relation.kind, spec, true, cancel).await?;
+        }
+        if relation.captured_from().is_some() {
+            self.notices.extend(capture::attach(session, relation, true, cancel).await?);
+        }
+        let mut new = new_relation(session, create)?;
+        if session.transaction.is_open() {
+            new.staging = Some(staging::begin(session, &new, cancel).await?);
+        }
+        let id = create_or_cancel(session.frontend.coordinator(), &new, cancel).await?;
+        session.transaction.created.extend(new.staging.map(|_| id));
+        match &create.graph {
+            // Nothing comes that would close the epoch in which constants enter the view.
+            Some(graph) if graph.is_constant() => {
+                let flushed = commit::flush(session, cancel).await;
+                self.notices.extend(flushed.is_err().then(|| Notice::notice("the view gets its rows with the next checkpoint")));
+            }
+            Some(graph) if reads_generator(graph) => jobs::first_rows(session, id).await,
+            Some(_) | None => {}
+        }
+        Ok(id)
+    }
+}
+
+async fn create_or_cancel(coordinator: &Arc<dyn Coordinator>, new: &NewRelation, cancel: &Cancel) -> Result<ObjectId> {
+    let token = eddyline_env::random::next_u64();
+    let mut unwanted = Unwanted { coordinator: coordinator.clone(), token, is_over: false };
+    let creating = create_on_nodes(&**coordinator, token, new, cancel);
+    tokio::pin!(creating);
+    let mut created = cancel.race(&mut creating).await;
+    if let Err(e) = &created
+        && cancel.reason().is_some()
+    {
+        // It may have been done at the same moment; else nothing of it is left when the client gets its answer.
+        let _ = coordinator.cancel_create(token).await;
+        created = match clock::timeout(CANCEL_TIMEOUT, creating).await {
+            Some(Ok(id)) => Ok(id),
+            Some(Err(_)) | None => Err(e.clone()),
+        };
+    }
+    unwanted.is_over = true;
+    created
+}
+
+/// A generator gives rows at once, and who tries one looks at the view right away.
+fn reads_generator(graph: &FragmentGraph) -> bool {
+    graph.fragments.iter().any(|f| matches!(&f.head, Head::Source { spec, .. } if eddyline_connect::gives_rows_at_once(spec)))
+}
+
+/// Creates; again if a node went away meanwhile that was to run a part of it. Nothing is left of the attempt before.
+pub(crate) async fn create_on_nodes(coordinator: &dyn Coordinator, token: u64, new: &NewRelation, cancel: &Cancel) -> Result<ObjectId> {
+    let mut attempts = 1;
+    loop {
+        let created = coordinator.create(token, new.clone()).await;
+        let is_away = created.as_ref().is_err_and(|e| e.sqlstate() == SqlState::CANNOT_CONNECT_NOW);
+        if !is_away || attempts == CREATE_ATTEMPTS || cancel.reason().is_some() || !coordinator.catch_up().await {
+            return created;
+        }
+        attempts += 1;
+    }
+}
+
+/// So many nodes may go away one after the other during one CREATE.
+const CREATE_ATTEMPTS: usize = 5;
+/// How long a cancelled CREATE may take to leave.
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Ends a CREATE whose client went away.
+struct Unwanted {
+    coordinator: Arc<dyn Coordinator>,
+    token: u64,
+    is_over: bool,
+}
+
+impl Drop for Unwanted {
+    fn drop(&mut self) {
+        if !self.is_over {
+            let (coordinator, token) = (self.coordinator.clone(), self.token);
+            spawn::task("cancel of a CREATE", async move { coordinator.cancel_create(token).await });
+        }
+    }
+}
+
+/// Whether a connector can be used so: its options are good and, if it `reaches` out, what it connects to is there.
+pub(super) async fn check_connector(
+    session: &Session,
+    kind: RelationKind,
+    spec: &ConnectorSpec,
+    reaches: bool,
+    cancel: &Cancel,
+) -> Result<()> {
+    let revealed = session.with_secrets(spec)?;
+    let is_sink = kind == RelationKind::Sink;
+    let check = async {
+        if is_sink { eddyline_connect::validate_sink(&revealed) } else { eddyline_connect::validate(&revealed) }?;
+        if !reaches {
+            return Ok(());
+        }
+        let is_superuser = session.catalog().is_superuser(session.user());
+        if !is_superuser {
+            eddyline_connect::access::check_own_key(&revealed)?;
+        }
+        session.frontend.limits().access.check(&revealed, is_superuser)?;
+        if is_sink { eddyline_connect::reach_sink(&revealed).await } else { eddyline_connect::reach(&revealed).await }
+    };
+    Redactor::new(spec, &revealed).result(cancel.race(check).await)
+}
+
+/// Names and types of the columns that a connector's schema has.
+async fn schema_columns(session: &Session, spec: &ConnectorSpec, cancel: &Cancel) -> Result<Vec<(String, String)>> {
+    let revealed = session.with_secrets(spec)?;
+    Redactor::new(spec, &revealed).result(cancel.race(eddyline_connect::registered_columns(&revealed)).await)
+}
+
+/// A CREATE statement with the columns of its schema.
+pub(crate) async fn with_columns(session: &Session, spec: &ConnectorSpec, before: &str, after: &str, cancel: &Cancel) -> Result<String> {
+    let columns = schema_columns(session, spec, cancel).await?;
+    let columns: Vec<String> = columns.iter().map(|(name, data_type)| format!("{} {data_type}", quoted(name))).collect();
+    Ok(format!("{before}{}{after}", columns.join(", ")))
+}
+
+/// REFRESH SCHEMA: adds a column for each field of the newest schema that none reads.
+pub(crate) async fn refresh_schema(session: &mut Session, relation: &Relation, cancel: &Cancel) -> Result<Outcome> {
+    let tag = if relation.kind == RelationKind::Source { "ALTER SOURCE" } else { "ALTER TABLE" };
+    session.check_writable(tag)?;
+    let fields = schema_columns(session, &relation.spec.clone().unwrap_or_default(), cancel).await?;
+    let is_field = |column: &str| fields.iter().any(|(name, _)| name == column);
+    // A column reads the field of its exact name, else one in another case.
+    let is_read =
+        |field: &str| relation.columns.iter().any(|c| c.name == field || !is_field(&c.name) && c.name.eq_ignore_ascii_case(field));
+    let new = fields.iter().filter(|(name, _)| !is_read(name));
+    let new: Vec<String> = new.map(|(name, data_type)| format!("ADD COLUMN {} {data_type}", quoted(name))).collect();
+    let alter = format!("{tag} {}.{} {}", quoted(&relation.schema_name), quoted(&relation.name), new.join(", "));
+    if new.is_empty() {
+        return Ok(Outcome::done(crate::outcome::Tag::Plain(tag.to_owned())));
+    }
+    crate::run::run_text(session, &alter, cancel).await
+}

@@ -1,0 +1,198 @@
+//! Runs statements that change the catalog.
+//!
+//! A statement of one step outside a transaction is one request to meta. Any other is part of a transaction: [`staging`] builds what it creates out of
+//! sight, and its changes wait in [`crate::draft`] for the commit. [`create`] has CREATE, [`rows`] the steps over existing rows, [`replace`] the rebuilds.
+
+pub(crate) mod create;
+pub(crate) mod database;
+pub(crate) mod replace;
+mod rows;
+pub(crate) mod staging;
+
+use crate::outcome::{Notice, Outcome, Tag};
+use crate::run::capture;
+use crate::session::Session;
+use crate::write::{commit, constraints, locks};
+use arrow::array::ArrayRef;
+use eddyline_protocol::catalog::{CatalogChange, Secret};
+use eddyline_protocol::{Catalog, ConnectorSpec, Relation};
+use eddyline_serving::Cancel;
+use eddyline_serving::write::rows::altered;
+use eddyline_sql::statement::{CreateRelation, Ddl, DdlStep, NEW_RELATION, TableLock};
+use eddyline_types::{Error, ObjectId, Result, SqlState};
+use std::sync::Arc;
+
+/// A statement while it runs.
+pub(crate) struct DdlRun<'a> {
+    session: &'a mut Session,
+    parameters: &'a [ArrayRef],
+    cancel: &'a Cancel,
+    /// The table that it has created last.
+    new_table: ObjectId,
+    /// Sources and tables of change data capture that it has created.
+    captures: Vec<ObjectId>,
+    loaded: u64,
+    notices: Vec<Notice>,
+}
+
+/// CREATE of one relation.
+pub(crate) async fn create_one(session: &mut Session, create: &CreateRelation, cancel: &Cancel) -> Result<Outcome> {
+    let tag = format!("CREATE {}", create.relation.kind.name().to_uppercase());
+    run(session, &Ddl::new(tag, vec![DdlStep::Create(Box::new(create.clone()))]), &[], cancel).await
+}
+
+/// A statement that is one change. `is_lenient`: what is there already, or is not, is no error.
+pub(crate) async fn change_one(
+    session: &mut Session,
+    change: CatalogChange,
+    tag: &str,
+    is_lenient: bool,
+    cancel: &Cancel,
+) -> Result<Outcome> {
+    run(session, &Ddl::of_change(tag, change, is_lenient), &[], cancel).await
+}
+
+/// CREATE SECRET, ALTER SECRET.
+pub(crate) async fn set_secret(
+    session: &mut Session,
+    name: &str,
+    value: &str,
+    replace: bool,
+    if_not_exists: bool,
+    cancel: &Cancel,
+) -> Result<Outcome> {
+    let secret = Secret { sealed: session.frontend.vault().seal(value)?, owner: session.user().to_owned() };
+    let tag = if replace { "ALTER SECRET" } else { "CREATE SECRET" };
+    change_one(session, CatalogChange::SetSecret(name.to_owned(), secret, replace), tag, if_not_exists, cancel).await
+}
+
+/// Whether meta can apply a statement as it is.
+fn is_one_request(catalog: &Catalog, steps: &[DdlStep]) -> bool {
+    match steps {
+        [DdlStep::Change(CatalogChange::AlterTable { relation, graph: Some(_), .. })] => catalog.indexes(relation.id).next().is_none(),
+        [] | [DdlStep::Create(_) | DdlStep::Change(_) | DdlStep::Drop { .. }] => true,
+        _ => false,
+    }
+}
+
+/// Runs a statement.
+pub(crate) async fn run(session: &mut Session, ddl: &Ddl, parameters: &[ArrayRef], cancel: &Cancel) -> Result<Outcome> {
+    let is_temporary = |step: &DdlStep| {
+        matches!(step, DdlStep::Lock(_)) || matches!(step, DdlStep::Clear(dml) if session.check_table_writable(dml.relation, "").is_ok())
+    };
+    if ddl.steps.is_empty() || !ddl.steps.iter().all(is_temporary) {
+        session.check_writable(if ddl.tag == "SELECT" { "CREATE TABLE AS" } else { &ddl.tag })?;
+    }
+    let is_own = !is_one_request(&session.catalog(), &ddl.steps) && session.begin_own();
+    let mut run = DdlRun::new(session, parameters, cancel);
+    run.notices.extend(ddl.notices.iter().map(Notice::notice));
+    let done = run.steps(&ddl.steps).await;
+    let DdlRun { session, captures, loaded, mut notices, .. } = run;
+    let may_exist = ddl.steps.iter().any(|step| matches!(step, DdlStep::Create(create) if create.if_not_exists));
+    match commit::end_own(session, is_own, done, cancel).await {
+        Err(e)
+            if ddl.is_lenient && matches!(e.sqlstate().0, "42710" | "42704") || may_exist && e.sqlstate() == SqlState::DUPLICATE_TABLE =>
+        {
+            notices.push(Notice { sqlstate: e.sqlstate().0, ..Notice::notice(format!("{}, skipping", e.message())) });
+        }
+        done => drop(done?),
+    }
+    notices.extend(capture::wait_briefly(session, &captures, cancel).await);
+    let tag = if ddl.tag == "SELECT" { Tag::Affected("SELECT", loaded) } else { Tag::Plain(ddl.tag.clone()) };
+    Ok(Outcome::done(tag).with_notices(notices))
+}
+
+/// What a statement's plan depends on of a table.
+fn definition(catalog: &Catalog, table: ObjectId) -> Vec<Arc<Relation>> {
+    let others = catalog.dependents(table).chain(catalog.referencing(table).map(|(child, _)| child));
+    catalog.relations.get(&table).into_iter().chain(others).cloned().collect()
+}
+
+impl<'a> DdlRun<'a> {
+    fn new(session: &'a mut Session, parameters: &'a [ArrayRef], cancel: &'a Cancel) -> Self {
+        DdlRun { session, parameters, cancel, new_table: NEW_RELATION, captures: Vec::new(), loaded: 0, notices: Vec::new() }
+    }
+
+    async fn steps(&mut self, steps: &[DdlStep]) -> Result<()> {
+        let bound_in = self.session.catalog();
+        for step in steps {
+            self.cancel.check()?;
+            commit::fail_point("statement")?;
+            match step {
+                DdlStep::Lock(table) => {
+                    locks::table(self.session, *table, TableLock::Exclusive, false, self.cancel).await?;
+                    let seen = definition(&bound_in, *table);
+                    if let Some(table) = seen.first().filter(|_| seen != definition(&self.session.catalog(), *table)) {
+                        return Err(altered(table));
+                    }
+                }
+                DdlStep::Create(create) => Box::pin(self.create(create)).await?,
+                DdlStep::CreateIndex(index) => Box::pin(self.create_index(index)).await?,
+                DdlStep::Change(change) => Box::pin(self.change(change.clone())).await?,
+                DdlStep::Drop { relations, cascade } => Box::pin(self.drop(relations, *cascade)).await?,
+                DdlStep::Load(load) => self.loaded = Box::pin(self.load(self.new_table, load)).await?,
+                DdlStep::Fill(dml) => Box::pin(self.change_all_rows(dml, true)).await?,
+                DdlStep::Clear(dml) => Box::pin(self.change_all_rows(dml, false)).await?,
+                DdlStep::Validate { table, rule } => Box::pin(self.validate(*table, rule)).await?,
+                DdlStep::DropAtCommit => self.session.transaction.dropped_at_commit.push(self.new_table),
+                DdlStep::Replace(replace) => Box::pin(self.replace(replace)).await?,
+            }
+        }
+        Ok(())
+    }
+
+    /// A relation of a step, as the transaction sees it now.
+    fn relation(&self, id: ObjectId) -> Result<Arc<Relation>> {
+        let found = self.session.catalog().relations.get(&if id == NEW_RELATION { self.new_table } else { id }).cloned();
+        found.ok_or_else(|| Error::user(SqlState::UNDEFINED_TABLE, "the relation was dropped meanwhile"))
+    }
+
+    async fn change(&mut self, mut change: CatalogChange) -> Result<()> {
+        match &mut change {
+            CatalogChange::Configure { relation, options, .. } => {
+                let found = self.relation(*relation)?;
+                let old = found.spec.clone().unwrap_or_default();
+                if let Some(name) = eddyline_connect::fixed_option(&old, options) {
+                    let message = format!("option \"{name}\" of {} \"{}\" cannot be changed", found.kind.name(), found.name);
+                    return Err(Error::unsupported(message).with_hint("It says what is read or written: create another one."));
+                }
+                let (reaches, spec) =
+                    (eddyline_connect::needs_reach(&old.options, options), ConnectorSpec { options: options.clone(), ..old });
+                create::check_connector(self.session, found.kind, &spec, reaches, self.cancel).await?;
+            }
+            CatalogChange::Comment { relation, .. } => *relation = self.relation(*relation)?.id,
+            CatalogChange::SetParallelism { shards: shards @ 0, .. } => *shards = self.session.frontend.coordinator().parallelism(),
+            CatalogChange::AlterTable { relation, .. } => constraints::check_deferred(self.session, Some(relation.id), self.cancel).await?,
+            CatalogChange::CreateDatabase { .. } => return database::change(self.session, change, "CREATE DATABASE", self.cancel).await,
+            _ => {}
+        }
+        if self.session.transaction.is_open() {
+            return staging::record(self.session, change);
+        }
+        let frontend = &self.session.frontend;
+        let changed = self.cancel.race(frontend.coordinator().change_catalog(change.clone().stored_for(self.session.database()))).await;
+        if let CatalogChange::SetSequence { relation, .. } = change {
+            frontend.blocks().forget(relation);
+        }
+        changed
+    }
+
+    async fn drop(&mut self, relations: &[ObjectId], cascade: bool) -> Result<()> {
+        if self.session.transaction.is_open() {
+            // Two parts of a statement may name the same one.
+            let catalog = self.session.catalog();
+            self.session
+                .view
+                .push(CatalogChange::Drop(relations.iter().copied().filter(|id| catalog.relations.contains_key(id)).collect()))?;
+            for table in relations {
+                self.session.transaction.forget(*table);
+                self.session.transaction.deferred.forget(*table);
+            }
+            return Ok(());
+        }
+        let (frontend, before) = (&self.session.frontend, self.session.frontend.catalog());
+        self.cancel.race(frontend.coordinator().drop_relations(relations.to_vec(), cascade)).await?;
+        self.notices.extend(staging::clean_up(frontend, &before, None, false).await);
+        Ok(())
+    }
+}

@@ -1,0 +1,106 @@
+//! CREATE OR REPLACE, the rewrite of a table, RECOVER: a relation and all that reads it are built beside the old ones, and take their places at the commit.
+
+use super::DdlRun;
+use crate::outcome::Outcome;
+use crate::prepared::Binder;
+use crate::session::{Session, Statement};
+use crate::write::constraints;
+use eddyline_protocol::catalog::CatalogChange;
+use eddyline_protocol::database::split_schema;
+use eddyline_protocol::{Catalog, Relation, RelationKind};
+use eddyline_serving::Cancel;
+use eddyline_sql::statement::{Bound, CreateRelation, Ddl, DdlStep, Replace, Successor};
+use eddyline_types::{Error, ObjectId, Result, SqlState};
+use std::sync::Arc;
+
+/// Builds relations anew by their definitions; they are of the session's database.
+pub(crate) async fn rebuild(session: &mut Session, relations: Vec<ObjectId>, cancel: &Cancel) -> Result<Outcome> {
+    let step = DdlStep::Replace(Box::new(Replace { relations, successor: Successor::Same }));
+    super::run(session, &Ddl::new("RECOVER", vec![step]), &[], cancel).await
+}
+
+impl DdlRun<'_> {
+    pub(super) async fn replace(&mut self, replace: &Replace) -> Result<()> {
+        // An earlier step may have dropped some.
+        let catalog = self.session.catalog();
+        let all: Vec<&Arc<Relation>> = replace.relations.iter().filter_map(|id| catalog.relations.get(id)).collect();
+        let mut pairs = Vec::new();
+        for old in &all {
+            let mut create = match (&replace.successor, pairs.is_empty()) {
+                (Successor::Table(create, _), true) => CreateRelation::clone(create),
+                (Successor::View(parsed), true) => {
+                    let binder = Binder::in_catalog(self.session, self.after(replace, &pairs));
+                    created(&binder, &Statement::of(parsed.as_ref().clone()))?
+                }
+                (successor, _) => self
+                    .follower(replace, &pairs, old)
+                    .and_then(|new| kept(successor, old, new))
+                    .map_err(|e| if pairs.is_empty() { e } else { cannot_follow(old, &e) })?,
+            };
+            let new = &mut create.relation;
+            (new.schema_name, new.name, new.owner) = (old.schema_name.clone(), old.name.clone(), old.owner.clone());
+            new.subscription.iter_mut().zip(&old.subscription).for_each(|(new, old)| new.cursors = old.cursors.clone());
+            new.index.iter_mut().zip(&old.index).for_each(|(new, old)| new.details.constraint = old.details.constraint);
+            let id = self.build(&create).await?;
+            if let (Successor::Table(_, load), true) = (&replace.successor, pairs.is_empty()) {
+                constraints::check_deferred(self.session, Some(old.id), self.cancel).await?;
+                self.load(id, load).await?;
+                self.session.transaction.forget(old.id);
+                self.new_table = id;
+            }
+            pairs.push((old.id, id));
+        }
+        self.session.view.push(CatalogChange::Supersede { pairs: pairs.clone() })?;
+        for (_, new) in pairs.into_iter().filter(|_| matches!(replace.successor, Successor::Table(..))) {
+            self.validate_unique(&self.relation(new)?).await?;
+        }
+        Ok(())
+    }
+
+    /// What a relation's definition makes of it now.
+    fn follower(&self, replace: &Replace, pairs: &[(ObjectId, ObjectId)], old: &Relation) -> Result<CreateRelation> {
+        let statement = self.session.parse(&old.definition)?.into_iter().next().ok_or_else(|| Error::internal("an empty definition"))?;
+        created(&Binder::for_relation(self.session, self.after(replace, pairs), old), &statement)
+    }
+
+    /// The catalog with the successors so far, and without any of the old relations.
+    fn after(&self, replace: &Replace, pairs: &[(ObjectId, ObjectId)]) -> Catalog {
+        let (mut catalog, stored) = (eddyline_sql::without(&self.session.catalog(), &replace.relations), self.session.view.stored());
+        for new in pairs.iter().filter_map(|(_, new)| stored.relations.get(new)) {
+            let schema_name = split_schema(&new.schema_name).1.to_owned();
+            catalog.relations.insert(new.id, Arc::new(Relation { schema_name, ..Relation::clone(new) }));
+            catalog.jobs.extend(stored.jobs.get(&new.id.into()).map(|job| (job.id, job.clone())));
+        }
+        catalog
+    }
+}
+
+fn created(binder: &Binder<'_>, statement: &Statement) -> Result<CreateRelation> {
+    let unexpected = || Error::internal("a definition does not create a relation");
+    match binder.bind(statement)?.as_ref() {
+        Bound::CreateRelation(create) if !create.exists => Ok(create.as_ref().clone()),
+        Bound::Ddl(ddl) => match ddl.steps.as_slice() {
+            [DdlStep::Lock(table), DdlStep::CreateIndex(index)] => {
+                eddyline_sql::plan_index(index, binder.catalog().relations.get(table).ok_or_else(unexpected)?)
+            }
+            _ => Err(unexpected()),
+        },
+        _ => Err(unexpected()),
+    }
+}
+
+/// A rewrite of a table must not change a view, as its `*` would after ADD COLUMN.
+fn kept(successor: &Successor, old: &Relation, new: CreateRelation) -> Result<CreateRelation> {
+    let names = |view: &Relation| view.columns.iter().filter(|c| !c.hidden).map(|c| c.name.clone()).collect::<Vec<_>>();
+    let is_view = matches!(old.kind, RelationKind::View | RelationKind::MaterializedView);
+    if is_view && matches!(successor, Successor::Table(..)) && names(old) != names(&new.relation) {
+        return Err(Error::unsupported("its query would have other columns"));
+    }
+    Ok(new)
+}
+
+fn cannot_follow(reader: &Relation, error: &Error) -> Error {
+    let message =
+        format!("{} {} reads the relation, and does not fit to the new one: {}", reader.kind.name(), reader.name, error.message());
+    Error::user(SqlState::DEPENDENT_OBJECTS, message).with_hint("Drop it first, or keep the columns that it reads.")
+}

@@ -1,0 +1,146 @@
+//! The steps of DDL that read or write all rows of a table. They read the newest rows, whatever the transaction's snapshot: the table is locked.
+
+use super::{DdlRun, staging};
+use crate::run::query;
+use crate::write::{commit, constraints, statement};
+use arrow::array::{Array, RecordBatch};
+use arrow::compute::concat_batches;
+use eddyline_expr::assignment::assign;
+use eddyline_protocol::Relation;
+use eddyline_protocol::constraint::OnDuplicate;
+use eddyline_serving::QueryRun;
+use eddyline_serving::reader::RelationReader;
+use eddyline_serving::write::conflict::{self, Insertion};
+use eddyline_serving::write::constraints::{Reference, check_rows, check_unique, contains_nulls, not_unique, violation};
+use eddyline_serving::write::keys::KeySpec;
+use eddyline_serving::write::rows::fitted;
+use eddyline_sql::statement::{Dml, Load, Rule};
+use eddyline_types::chunk::slice_bytes;
+use eddyline_types::{Error, ObjectId, Result, SqlState};
+use futures::TryStreamExt;
+use std::ops::Bound::Unbounded;
+use std::sync::Arc;
+
+/// Bytes of a new table that are written at a time.
+const LOAD_BYTES: usize = 32 << 20;
+
+impl DdlRun<'_> {
+    /// Writes the rows of a query into a staged table, and counts them.
+    pub(super) async fn load(&mut self, table: ObjectId, load: &Load) -> Result<u64> {
+        let is_rewrite = load.reads.iter().all(|read| self.session.transaction.exclusive.contains(read));
+        let point =
+            if is_rewrite { query::latest(self.session, &load.reads)? } else { query::pin(self.session, &load.reads, self.cancel).await? };
+        self.notices.extend(query::stale_warnings(&point, &load.reads));
+        let run = QueryRun {
+            query: &load.rows,
+            parameters: self.parameters,
+            cancel: self.cancel,
+            optimize: true,
+            without_rule: "",
+            profile: None,
+        };
+        let mut rows = self.session.frontend.serving().query(&point, run).await?.rows;
+        let (mut batches, mut bytes, mut count) = (Vec::new(), 0, 0);
+        while let Some(batch) = rows.try_next().await? {
+            (bytes, count) = (bytes + slice_bytes(&batch), count + batch.num_rows() as u64);
+            batches.push(batch);
+            if bytes >= LOAD_BYTES {
+                self.store(table, std::mem::take(&mut batches)).await?;
+                bytes = 0;
+            }
+        }
+        self.store(table, batches).await.map(|()| count)
+    }
+
+    async fn store(&self, table: ObjectId, batches: Vec<RecordBatch>) -> Result<()> {
+        let Some(first) = batches.iter().find(|batch| batch.num_rows() > 0) else { return Ok(()) };
+        let point = query::latest(self.session, &[table])?;
+        let (relation, rows) = (point.relation(table)?.0, concat_batches(first.schema_ref(), &batches)?);
+        let mut columns = Vec::new();
+        for (values, column) in rows.columns().iter().zip(relation.columns.iter().filter(|column| !column.is_row_id())) {
+            if column.is_required() && values.logical_null_count() > 0 {
+                return Err(contains_nulls(&relation, &column.name));
+            }
+            columns.push((&column.name, assign(values, &column.data_type)?, true));
+        }
+        let rows = &fitted(&relation, RecordBatch::try_from_iter_with_nullable(columns)?)?;
+        let (on_duplicate, cancel) = (OnDuplicate::Error, self.cancel);
+        let insertion = Insertion { table, rows, on_conflict: None, on_duplicate, parameters: &[], returning: None, cancel };
+        let done = cancel.race(conflict::resolve(&point, insertion)).await.map_err(not_unique)?;
+        commit::fail_point("load")?;
+        commit::write_staged(self.session, vec![(table, done.changes)], cancel).await.map(drop)
+    }
+
+    /// Adds an UPDATE or DELETE of all rows to the transaction.
+    pub(super) async fn change_all_rows(&mut self, dml: &Dml, is_checked: bool) -> Result<()> {
+        if self.relation(dml.relation)?.spec.is_some() {
+            // From here on its connector fills the new columns itself.
+            staging::reserve_columns(self.session, dml.relation, self.cancel).await?;
+        }
+        constraints::check_deferred(self.session, Some(dml.relation), self.cancel).await?;
+        let point = query::latest(self.session, &[dml.relation])?;
+        let request = statement::request(dml, &self.session.numbers, &[], self.cancel);
+        let (done, table) =
+            (self.cancel.race(self.session.frontend.serving().compute_dml(&point, request)).await?, point.relation(dml.relation)?.0);
+        drop(point);
+        if is_checked {
+            return constraints::collect_enforced(self.session, vec![(table, done.changes)], self.cancel).await;
+        }
+        if done.changes.is_empty() { Ok(()) } else { constraints::collect(self.session, &table, &done.changes) }
+    }
+
+    /// Checks all rows of a table.
+    pub(super) async fn validate(&mut self, table: ObjectId, rule: &Rule) -> Result<()> {
+        let table = self.relation(table)?;
+        let key = table.rules.foreign_keys.iter().find(|key| matches!(rule, Rule::Constraint(name) if key.name == *name));
+        let point = query::latest(self.session, &[table.id, key.map_or(table.id, |key| key.parent)])?;
+        let reference = key.map(|key| Reference::new(&point, &table, key)).transpose()?;
+        let columns = if let Rule::NotNull(column) = rule { vec![*column] } else { (0..table.columns.len()).collect() };
+        let mut batches = RelationReader::new(&point, table.id)?.scan(vec![(Unbounded, Unbounded)], columns, None)?;
+        while let Some(rows) = self.cancel.race(batches.try_next()).await? {
+            match (rule, &reference) {
+                (Rule::NotNull(column), _) if table.columns[*column].is_required() && rows.column(0).logical_null_count() > 0 => {
+                    return Err(contains_nulls(&table, &table.columns[*column].name));
+                }
+                (Rule::NotNull(_), _) => {}
+                (Rule::Constraint(_), Some(reference)) => {
+                    let values = reference.referenced_by(&rows)?.distinct(|_, _| true)?;
+                    reference.refuse_missing(&reference.orphans(&point, &values).await?)?;
+                }
+                (Rule::Constraint(name), None) => {
+                    let mut checks = table.rules.checks.iter().filter(|check| check.name == *name);
+                    checks.try_for_each(|check| check_rows(&table, check, &rows)).map_err(|error| is_violated(&table, name, error))?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn create_index(&mut self, index: &Relation) -> Result<()> {
+        let table = self.relation(index.depends_on.first().copied().unwrap_or_default())?;
+        self.create(&eddyline_sql::plan_index(index, &table)?).await?;
+        let created = self.session.catalog().find(&index.schema_name, &index.name).cloned();
+        self.validate_unique(&created.ok_or_else(|| Error::internal("a new index is missing"))?).await
+    }
+
+    /// Refuses a unique index over rows that repeat. It has the committed rows; the transaction's own may add or remove duplicates.
+    pub(super) async fn validate_unique(&self, index: &Arc<Relation>) -> Result<()> {
+        let Some(of) = index.index.as_ref().filter(|of| of.details.is_unique) else { return Ok(()) };
+        let (point, spec) = (query::latest(self.session, &[of.table, index.id])?, KeySpec::of_index(index.id, of));
+        let own = RelationReader::new(&point, of.table)?.own_rows()?.map(|rows| spec.values(&rows)?.distinct(|_, _| true));
+        let mut suspects = futures::StreamExt::chain(spec.repeated_in(&point, index.id)?, futures::stream::iter(own));
+        while let Some(values) = self.cancel.race(suspects.try_next()).await? {
+            check_unique(&point, &spec, &index.name, &values).await.map_err(not_unique)?;
+        }
+        Ok(())
+    }
+}
+
+/// A failed CHECK, as the statement reports it that adds the constraint.
+fn is_violated(table: &Relation, name: &str, error: Error) -> Error {
+    if error.sqlstate() != SqlState::CHECK_VIOLATION {
+        return error;
+    }
+    let message = format!("check constraint \"{name}\" of relation \"{}\" is violated by some row", table.name);
+    violation(SqlState::CHECK_VIOLATION, table, name, message)
+}

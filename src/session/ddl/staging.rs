@@ -1,0 +1,174 @@
+//! What a transaction's DDL needs in storage before its commit, and what is left of that afterwards.
+//!
+//! A new relation is built at once, but staged: it runs and has no name. A table gets the storage for new columns only when rows or jobs need it, as
+//! reserved columns. Neither is visible, so a crash at any point leaves the catalog as it was.
+
+use super::DdlRun;
+use crate::frontend::Frontend;
+use crate::outcome::Notice;
+use crate::run::{capture, once};
+use crate::session::Session;
+use crate::write::commit::fail_point;
+use eddyline_env::{clock, random, spawn};
+use eddyline_protocol::catalog::{CatalogChange, secret_name};
+use eddyline_protocol::staging::Staging;
+use eddyline_protocol::{Catalog, ColumnDef, Relation};
+use eddyline_raft_meta::command::NewRelation;
+use eddyline_serving::Cancel;
+use eddyline_sql::statement::NEW_RELATION;
+use eddyline_types::{JobId, ObjectId, Result};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Replaced relations stay for so long, for statements that have found them by their name and not yet read them.
+const GRACE: Duration = Duration::from_secs(3);
+/// How long a rollback waits for meta; what is staged is invisible anyway.
+const DISCARD_WAIT: Duration = Duration::from_secs(5);
+/// Between attempts to discard, and how many there are.
+const RETRY: Duration = Duration::from_secs(2);
+const RETRIES: usize = 100;
+
+/// Makes the commit fail if somebody else alters a relation before it, or, with `readers`, creates something that reads it.
+fn expect(session: &Session, id: ObjectId, readers: bool) -> Result<()> {
+    let catalog = session.catalog();
+    let Some(relation) = catalog.relations.get(&id).filter(|_| !session.transaction.created.contains(&id)) else { return Ok(()) };
+    let readers = readers.then(|| catalog.dependents(id).map(|reader| reader.id).collect());
+    let relation = Box::new(Relation { definition: String::new(), query: None, spec: None, ..Relation::clone(relation) });
+    session.view.push(CatalogChange::Expect { relation, readers })
+}
+
+/// Adds a change to the transaction.
+pub(super) fn record(session: &Session, mut change: CatalogChange) -> Result<()> {
+    match &mut change {
+        CatalogChange::AlterTable { relation, .. } => {
+            expect(session, relation.id, true)?;
+            // Views that the transaction creates from here on know the columns as they are now.
+            let next = session.frontend.catalog().relations.keys().next_back().map_or(1, |id| id.0 + 1);
+            let history = relation.columns.iter_mut().flat_map(|column| &mut column.history);
+            history.filter(|(until, _)| *until == NEW_RELATION).for_each(|(until, _)| *until = ObjectId(next));
+        }
+        CatalogChange::Rename { relation, .. } => expect(session, *relation, true)?,
+        _ => {}
+    }
+    session.view.push(change)
+}
+
+/// Prepares what a new relation reads, and says whose it is.
+pub(super) async fn begin(session: &mut Session, new: &NewRelation, cancel: &Cancel) -> Result<Staging> {
+    for id in &new.relation.depends_on {
+        expect(session, *id, false)?;
+        if new.graph.is_some() {
+            reserve_columns(session, *id, cancel).await?;
+        }
+    }
+    fail_point("staging")?;
+    let (own, committed) = (session.catalog(), session.frontend.catalog());
+    let options = new.relation.spec.iter().flat_map(|spec| spec.options.values().chain(spec.encode_options.values()));
+    let uncommitted = options.filter_map(|value| own.secrets.get_key_value(secret_name(value)?));
+    let secrets = uncommitted.filter(|(name, secret)| committed.secrets.get(*name) != Some(secret)).map(|(n, s)| (n.clone(), s.clone()));
+    let transaction = *session.transaction.staging.get_or_insert_with(random::next_u64);
+    Ok(Staging { node: session.frontend.node(), transaction, secrets: secrets.collect() })
+}
+
+/// Whether columns can be stored where others are.
+fn fits(columns: &[ColumnDef], stored: &[ColumnDef]) -> bool {
+    columns.len() <= stored.len() && columns.iter().zip(stored).all(|(column, stored)| stored.nullable || !column.nullable)
+}
+
+/// Lets a table store the rows that the transaction's columns need.
+pub(super) async fn reserve_columns(session: &Session, table: ObjectId, cancel: &Cancel) -> Result<()> {
+    let (draft, committed) = (session.view.stored(), session.frontend.catalog());
+    let Some((new, old)) = draft.relations.get(&table).zip(committed.relations.get(&table)) else { return Ok(()) };
+    let plan = |change: CatalogChange| match change {
+        CatalogChange::AlterTable { relation, graph, .. } if relation.id == table => graph,
+        _ => None,
+    };
+    if fits(&new.columns, &old.columns) {
+        return Ok(());
+    }
+    let Some(graph) = session.view.changes().into_iter().rev().find_map(plan) else { return Ok(()) };
+    session.view.check()?;
+    fail_point("reserving")?;
+    let stored = |(position, column): (usize, &ColumnDef)| match old.columns.get(position) {
+        Some(known) if column.nullable => known.loosened(),
+        Some(known) => known.clone(),
+        None => column.reserved(position),
+    };
+    let relation = Box::new(Relation { columns: new.columns.iter().enumerate().map(stored).collect(), ..Relation::clone(old) });
+    let change = CatalogChange::AlterTable { relation, graph: Some(graph), from: old.columns.clone() };
+    cancel.race(session.frontend.coordinator().change_catalog(change)).await?;
+    session.view.check()
+}
+
+/// Rebuilds the indexes that lack columns of an altered table, and makes room for the rows.
+pub(crate) async fn prepare_commit(session: &mut Session, cancel: &Cancel) -> Result<()> {
+    session.view.check()?;
+    for table in std::mem::take(&mut session.transaction.dropped_at_commit) {
+        let relations = eddyline_sql::with_readers(&session.catalog(), table);
+        DdlRun::new(session, &[], cancel).drop(&relations, true).await?;
+    }
+    let altered = |change: CatalogChange| match change {
+        CatalogChange::AlterTable { relation, graph: Some(_), .. } => Some(relation.id),
+        _ => None,
+    };
+    let (catalog, tables) = (session.catalog(), session.view.changes().into_iter().filter_map(altered).collect::<BTreeSet<_>>());
+    let mut run = DdlRun::new(session, &[], cancel);
+    for table in tables.iter().filter_map(|id| catalog.relations.get(id)) {
+        let width = table.columns.iter().rposition(|column| !column.hidden).map_or(0, |last| last + 1);
+        let is_outdated = |index: &&Arc<Relation>| {
+            let Some(stored) = index.table.and_then(|id| catalog.table(id)).map(|desc| desc.schema.fields()) else { return false };
+            stored.len() < width || stored.iter().zip(&table.columns).any(|(field, column)| column.nullable && !field.is_nullable())
+        };
+        for index in catalog.indexes(table.id).filter(is_outdated) {
+            let new = run.build(&eddyline_sql::plan_index(index, table)?).await?;
+            run.session.view.push(CatalogChange::Supersede { pairs: vec![(index.id, new)] })?;
+        }
+        if run.session.transaction.changes().of(table.id).is_some() {
+            reserve_columns(run.session, table.id, cancel).await?;
+        }
+    }
+    session.view.check()
+}
+
+/// The jobs that a commit gives another plan or parallelism.
+pub(crate) fn restarted_jobs(committed: &Catalog, draft: &Catalog, changes: &[CatalogChange]) -> BTreeSet<JobId> {
+    let job = |change: &CatalogChange| match change {
+        CatalogChange::AlterTable { relation, graph: Some(_), .. } => Some(JobId::from(relation.id)),
+        CatalogChange::SetParallelism { relation, .. } => Some(JobId::from(*relation)),
+        _ => None,
+    };
+    changes.iter().filter_map(job).filter(|job| draft.jobs.get(job).is_some_and(|new| committed.jobs.get(job) != Some(new))).collect()
+}
+
+/// After DDL: discards what a transaction has left staged, and releases what the dropped relations held outside the catalog. Returns warnings.
+pub(crate) async fn clean_up(frontend: &Frontend, before: &Catalog, transaction: Option<u64>, has_replaced: bool) -> Vec<Notice> {
+    if transaction.is_some() {
+        let task = frontend.discard_staged(transaction, if has_replaced { GRACE } else { Duration::ZERO });
+        if !has_replaced {
+            clock::timeout(DISCARD_WAIT, task).await;
+        }
+    }
+    once::forget_dropped(frontend);
+    capture::release(frontend, before).await
+}
+
+impl Frontend {
+    /// Drops in the background what a transaction of this node has staged, or what all have.
+    pub(crate) fn discard_staged(&self, transaction: Option<u64>, pause: Duration) -> spawn::JoinHandle<()> {
+        let (frontend, node) = (self.clone(), self.node());
+        let staged = self.catalog().staged.values().filter(|of| of.node == node).map(|of| of.transaction).collect::<BTreeSet<_>>();
+        let meant = staged.into_iter().filter(|own| transaction.is_none_or(|meant| *own == meant));
+        let changes: Vec<CatalogChange> = meant.map(|own| CatalogChange::Discard { node, transaction: Some(own) }).collect();
+        spawn::task("discard of staged relations", async move {
+            for attempt in (0..RETRIES).filter(|_| !changes.is_empty()) {
+                clock::sleep(if attempt == 0 { pause } else { RETRY }).await;
+                let before = frontend.catalog();
+                match frontend.coordinator().change_catalog(CatalogChange::Batch(changes.clone())).await {
+                    Ok(()) => return drop(capture::release(&frontend, &before).await),
+                    Err(error) => tracing::warn!(%error, "staged relations are not discarded yet"),
+                }
+            }
+        })
+    }
+}

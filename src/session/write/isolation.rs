@@ -1,0 +1,96 @@
+//! REPEATABLE READ and SERIALIZABLE.
+//!
+//! Both read one durable snapshot, and fail when they write a row that has changed since. SERIALIZABLE also compares at its commit what it has read with
+//! what it would read now. It holds a lock from then until its rows are visible, so the commits of such transactions are their serial order.
+
+use super::locks;
+use crate::draft::StoredView;
+use crate::run::query;
+use crate::session::Session;
+use arrow::array::BinaryArray;
+use eddyline_protocol::RelationKind;
+use eddyline_protocol::control::LockTarget;
+use eddyline_serving::write::rows::are_unchanged;
+use eddyline_serving::{Cancel, Freshness, ReadPoint};
+use eddyline_sql::statement::Isolation;
+use eddyline_types::{Error, ErrorKind, ObjectId, Result, SqlState};
+use std::collections::BTreeSet;
+
+/// Shared for a table that was read, exclusive for one that is written.
+const COMMIT_LOCK: &[u8] = b"serializable";
+
+fn failure(reason: &str) -> Error {
+    Error::new(ErrorKind::Conflict, SqlState::SERIALIZATION_FAILURE, format!("could not serialize access due to {reason}"))
+}
+
+pub(crate) fn concurrent_update() -> Error {
+    failure("concurrent update").with_hint("Run the transaction again.")
+}
+
+/// Whether the open transaction reads one snapshot.
+pub(crate) fn has_snapshot(session: &Session) -> bool {
+    session.transaction.is_open() && session.transaction.isolation >= Isolation::RepeatableRead
+}
+
+/// A row has changed since it was read: only READ COMMITTED can read it again.
+pub(crate) fn refuse_concurrent_update(session: &Session) -> Result<()> {
+    if has_snapshot(session) { Err(concurrent_update()) } else { Ok(()) }
+}
+
+/// The transaction's snapshot, which its first query takes.
+pub(crate) async fn snapshot(session: &mut Session, reads: &[ObjectId], cancel: &Cancel) -> Result<ReadPoint> {
+    if session.transaction.snapshot.is_none() {
+        for (job, (generation, epoch)) in std::mem::take(&mut session.unseen_writes) {
+            if session.frontend.catalog().jobs.contains_key(&job) {
+                cancel.race(session.frontend.coordinator().wait_committed(job, generation, epoch)).await?;
+            }
+        }
+        // One version of the store is consistent for all relations.
+        session.transaction.snapshot = Some(session.frontend.serving().pin(&[], Freshness::Committed)?.frozen());
+        session.transaction.read_log = (session.transaction.isolation == Isolation::Serializable).then(Default::default);
+    }
+    let transaction = &session.transaction;
+    let now = session.frontend.serving().pin_in(&StoredView(&session.view), &transaction.created, Freshness::Latest)?;
+    let point = transaction.snapshot.as_ref().unwrap_or(&now).continued(now.clone(), transaction.created.clone());
+    let is_newer = |id: &ObjectId| point.frontier(*id).is_none() && point.relation(*id).is_ok_and(|(relation, _)| relation.index.is_none());
+    if reads.iter().any(is_newer) {
+        return Err(failure("a relation that is newer than the snapshot").with_hint("Run the transaction again."));
+    }
+    Ok(point.logged(transaction.read_log.clone()).with_changes(transaction.changes().clone()))
+}
+
+/// Refuses to write locked rows that have changed since the snapshot.
+pub(crate) async fn check_unchanged(session: &Session, table: ObjectId, keys: &BinaryArray, cancel: &Cancel) -> Result<()> {
+    let Some(snapshot) = session.transaction.snapshot.as_ref().filter(|snapshot| snapshot.frontier(table).is_some()) else { return Ok(()) };
+    let now = query::latest(session, &[table])?;
+    let is_unchanged = cancel.race(are_unchanged(&snapshot.continued(now.clone(), Vec::new()), &now, table, Some(keys))).await?;
+    if is_unchanged { Ok(()) } else { Err(concurrent_update()) }
+}
+
+/// Refuses the commit of a serializable transaction that writes, if it would not read the same now.
+pub(crate) async fn validate_reads(session: &mut Session, cancel: &Cancel) -> Result<()> {
+    let Some((log, snapshot)) = session.transaction.read_log.clone().zip(session.transaction.snapshot.clone()) else { return Ok(()) };
+    let (catalog, written) = (session.view.stored(), session.transaction.changes().tables().collect::<BTreeSet<_>>());
+    let reads: Vec<ObjectId> = log.relations().into_iter().filter(|id| !session.transaction.created.contains(id)).collect();
+    if written.is_empty() && session.view.len() == 0 {
+        return Ok(());
+    }
+    let is_table = |id: &ObjectId| catalog.relations.get(id).is_some_and(|r| r.kind == RelationKind::Table && r.captured_from().is_none());
+    let tables: BTreeSet<ObjectId> =
+        query::upstream(&catalog, &reads).into_iter().chain(written.iter().copied()).filter(is_table).collect();
+    let (name, mut held) = (BinaryArray::from_iter_values([COMMIT_LOCK]), locks::none(session));
+    for table in tables {
+        let target = if written.contains(&table) { LockTarget::Exclusive(&name) } else { LockTarget::Shared(&name) };
+        locks::take(session, &mut held, table, target, cancel).await?;
+    }
+    session.transaction.keep(held);
+    // By the committed catalog: the transaction may have dropped what it has read.
+    let now = session.frontend.serving().pin(&reads, Freshness::Latest)?;
+    let before = snapshot.continued(now.clone(), Vec::new());
+    for relation in reads {
+        if !cancel.race(log.is_unchanged(relation, &before, &now)).await? {
+            return Err(failure("read/write dependencies among transactions").with_hint("The transaction might succeed if retried."));
+        }
+    }
+    Ok(())
+}

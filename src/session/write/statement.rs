@@ -1,0 +1,236 @@
+//! INSERT, UPDATE and DELETE: rows are computed, locked, found unchanged, and then written or collected for COMMIT.
+
+use super::commit::{self, is_moved};
+use super::{constraints, isolation, locks};
+use crate::outcome::{Outcome, Tag};
+use crate::run::query;
+use crate::session::Session;
+use arrow::array::{ArrayRef, BinaryArray, RecordBatch};
+use eddyline_env::clock;
+use eddyline_protocol::constraint::OnDuplicate;
+use eddyline_protocol::control::{DmlChanges, DmlKind};
+use eddyline_protocol::{Catalog, Relation};
+use eddyline_serving::write::conflict::{self, Insertion, OnConflict};
+use eddyline_serving::write::keys::KeySpec;
+use eddyline_serving::write::rows::{all_touched, altered, are_unchanged, from_rows, touched, with_row_id};
+use eddyline_serving::{Cancel, DmlRequest, DmlRows, Held, ReadPoint};
+use eddyline_sql::statement::{Conflict, Dml, Isolation};
+use eddyline_types::{Epoch, ObjectId, Result};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How often a statement is computed again because its rows were changed meanwhile.
+const ATTEMPTS: usize = 100;
+
+/// How often a statement runs whose table is moved, or loses a node, each time. Not more often: it may be the rows that end the job.
+const MOVES: u32 = 3;
+/// Before the second time; twice as long before the third. For shards that are about to end.
+const MOVE_PAUSE: Duration = Duration::from_millis(100);
+
+/// Runs a DML statement.
+pub(crate) async fn run(session: &mut Session, dml: &Dml, parameters: &[ArrayRef], cancel: &Cancel) -> Result<Outcome> {
+    session.check_table_writable(dml.relation, dml.kind.command())?;
+    let mut pause = 1;
+    loop {
+        let is_own = session.isolation() >= Isolation::RepeatableRead && session.begin_own();
+        let done = run_once(session, dml, parameters, cancel).await;
+        match commit::end_own(session, is_own, done, cancel).await {
+            Err(error) if is_moved(&error) && !session.transaction.is_open() && pause < MOVES => {}
+            done => return done.map(|(outcome, epoch)| Outcome { epoch: epoch.or(outcome.epoch), ..outcome }),
+        }
+        clock::sleep(MOVE_PAUSE * pause).await;
+        cancel.check()?;
+        pause += 1;
+    }
+}
+
+/// What the serving engine needs of a statement.
+pub(crate) fn request<'a>(
+    dml: &'a Dml,
+    numbers: &'a eddyline_serving::SessionNumbers,
+    parameters: &'a [ArrayRef],
+    cancel: &'a Cancel,
+) -> DmlRequest<'a> {
+    let returning = dml.returning.as_ref().map(|r| (r.exprs.as_slice(), &r.output));
+    let numbered = Some((numbers, dml.numbered.as_slice()));
+    DmlRequest { relation: dml.relation, kind: dml.kind, rows: &dml.rows, short: None, parameters, returning, cancel, numbered }
+}
+
+async fn run_once(session: &mut Session, dml: &Dml, parameters: &[ArrayRef], cancel: &Cancel) -> Result<Outcome> {
+    let mut reads = dml.reads.clone();
+    reads.extend((!reads.contains(&dml.relation)).then_some(dml.relation));
+    let (serving, numbers, mut held) = (session.frontend.serving().clone(), session.numbers.clone(), locks::none(session));
+    for attempt in 0..ATTEMPTS {
+        // A change is computed from the newest rows, whatever the session's freshness is.
+        let point = match dml.kind {
+            _ if !dml.locking.is_empty() => {
+                Box::pin(locks::selected_rows(session, &dml.locking, &reads, parameters, &mut held, cancel)).await?
+            }
+            DmlKind::Insert => query::pin(session, &reads, cancel).await?,
+            DmlKind::Update | DmlKind::Delete => query::pin_newest(session, &reads, cancel).await?,
+        };
+        let (relation, desc) = point.relation(dml.relation)?;
+        let mut request = request(dml, &numbers, parameters, cancel);
+        if let Some(short) = &dml.short {
+            request.short = Some((short.read.as_ref().map(|lookup| query::read_of(lookup, parameters)).transpose()?, &*short.exprs));
+        }
+        let on_duplicate = session.on_duplicate(&relation);
+        let done = if dml.kind == DmlKind::Insert && (dml.conflict.is_some() || on_duplicate != OnDuplicate::Overwrite) {
+            let rows = cancel.race(serving.new_rows(&point, &request)).await?;
+            let arbiters = arbiters(point.catalog(), &relation, dml.conflict.as_ref())?;
+            let (on_conflict, returning) = (on_conflict(dml.conflict.as_ref(), &arbiters), request.returning);
+            let insertion = Insertion { table: relation.id, rows: &rows, on_conflict, on_duplicate, parameters, returning, cancel };
+            Box::pin(resolve(session, &relation, insertion, &mut held)).await?
+        } else {
+            let done = cancel.race(serving.compute_dml(&point, request)).await?;
+            let keys = touched(&relation, &desc, &done.changes)?;
+            let waited = !done.changes.is_empty() && lock_written(session, &mut held, relation.id, keys.as_ref(), dml.kind, cancel).await?;
+            // What was computed with the whole table locked is true. A snapshot is compared when its rows are handed over.
+            let is_true = dml.kind == DmlKind::Insert || isolation::has_snapshot(session) || (keys.is_none() && attempt > 0);
+            if !is_true && (waited || !is_current(session, &point, relation.id, keys.as_ref(), cancel).await?) {
+                continue;
+            }
+            done
+        };
+        let warnings = query::stale_warnings(&point, &reads);
+        // It shares the transaction's changes, which would have to be copied.
+        drop(point);
+        let (epoch, tag) = (write(session, &relation, done.changes, held, cancel).await?, Tag::Affected(dml.kind.command(), done.affected));
+        return Ok(done
+            .returning
+            .map_or_else(|| Outcome::done(tag.clone()), |rows| Outcome::batch(tag.clone(), rows))
+            .at(epoch)
+            .with_notices(warnings));
+    }
+    Err(isolation::concurrent_update())
+}
+
+async fn is_current(session: &Session, point: &ReadPoint, table: ObjectId, keys: Option<&BinaryArray>, cancel: &Cancel) -> Result<bool> {
+    cancel.race(are_unchanged(point, &query::latest(session, &[table])?, table, keys)).await
+}
+
+/// Very many new rows outside a block lock none: they are not computed from others, and must not keep other loads out.
+async fn lock_written(
+    session: &Session,
+    held: &mut Held,
+    table: ObjectId,
+    keys: Option<&BinaryArray>,
+    kind: DmlKind,
+    cancel: &Cancel,
+) -> Result<bool> {
+    let is_load = kind == DmlKind::Insert && keys.is_none() && !session.transaction.is_open() && {
+        let catalog = session.frontend.catalog();
+        !catalog.relations.get(&table).is_some_and(|table| catalog.has_constraints(table))
+    };
+    let none = BinaryArray::new_null(0);
+    locks::rows(session, held, table, if is_load { Some(&none) } else { keys }, cancel).await
+}
+
+impl Session {
+    /// What an INSERT into a table does with an existing primary key.
+    pub(crate) fn on_duplicate(&self, table: &Relation) -> OnDuplicate {
+        let is_error = table.has_primary_key() && self.variables.get("on_duplicate_key") == Some("error");
+        table.rules.on_duplicate.unwrap_or(if is_error { OnDuplicate::Error } else { OnDuplicate::Overwrite })
+    }
+}
+
+/// The keys of an ON CONFLICT clause.
+pub(super) fn arbiters(catalog: &Catalog, table: &Relation, conflict: Option<&Conflict>) -> Result<Vec<KeySpec>> {
+    let spec = |id: &ObjectId| match catalog.relations.get(id).ok_or_else(|| altered(table))?.index.as_ref() {
+        Some(index) => Ok(KeySpec::of_index(*id, index)),
+        None => Ok(KeySpec::of_columns(table.id, &table.key)),
+    };
+    conflict.iter().flat_map(|conflict| &conflict.arbiters).map(spec).collect()
+}
+
+pub(super) fn on_conflict<'a>(conflict: Option<&'a Conflict>, arbiters: &'a [KeySpec]) -> Option<OnConflict<'a>> {
+    conflict.map(|conflict| OnConflict { arbiters, update: conflict.update.as_deref(), filter: conflict.filter.as_ref() })
+}
+
+/// An INSERT that depends on what is stored: with its keys locked, the newest rows decide.
+pub(super) async fn resolve(session: &Session, table: &Relation, insertion: Insertion<'_>, held: &mut Held) -> Result<DmlRows> {
+    let (cancel, rows) = (insertion.cancel, with_row_id(table, insertion.rows)?);
+    let desc = query::latest(session, &[table.id])?.relation(table.id)?.1;
+    let mut locked =
+        if table.has_primary_key() { eddyline_serving::write::changes::keys_of(&desc, &rows)? } else { BinaryArray::new_null(0) };
+    locks::rows(session, held, table.id, Some(&locked), cancel).await?;
+    let primary = KeySpec::of_columns(table.id, &table.key);
+    for spec in insertion.on_conflict.iter().flat_map(|on| on.arbiters).filter(|spec| spec.id != primary.id) {
+        locks::values(session, held, spec, &[&spec.values(&rows)?], true, cancel).await?;
+    }
+    if insertion.on_conflict.is_some() {
+        isolation::check_unchanged(session, table.id, &locked, cancel).await?;
+    }
+    loop {
+        let point = query::latest(session, &[table.id])?.logged(session.transaction.read_log.clone());
+        let done = cancel.race(conflict::resolve(&point, insertion)).await?;
+        // It may change rows with other primary keys than the new ones, or move rows to such keys.
+        let (touched, known) = (all_touched(table, &desc, &done.changes)?, locked.iter().collect::<std::collections::HashSet<_>>());
+        if touched.iter().all(|key| known.contains(&key)) {
+            return Ok(done);
+        }
+        locks::rows(session, held, table.id, Some(&touched), cancel).await?;
+        locked = locked.iter().chain(&touched).collect();
+    }
+}
+
+/// Inserts rows that came without a statement: all columns but a row id, as these store them. Returns how many, and their epoch.
+pub(crate) async fn insert(
+    session: &mut Session,
+    table: &Arc<Relation>,
+    rows: RecordBatch,
+    cancel: &Cancel,
+) -> Result<(u64, Option<Epoch>)> {
+    match insert_once(session, table, &rows, cancel).await {
+        Err(error) if is_moved(&error) && !session.transaction.is_open() => insert_once(session, table, &rows, cancel).await,
+        done => done,
+    }
+}
+
+async fn insert_once(session: &mut Session, table: &Arc<Relation>, rows: &RecordBatch, cancel: &Cancel) -> Result<(u64, Option<Epoch>)> {
+    if isolation::has_snapshot(session) {
+        query::pin(session, &[table.id], cancel).await?;
+    }
+    let (mut held, on_duplicate) = (locks::none(session), session.on_duplicate(table));
+    let done = if on_duplicate == OnDuplicate::Overwrite {
+        let done = from_rows(table, DmlKind::Insert, rows.clone(), None, cancel)?;
+        let keys = touched(table, &query::latest(session, &[table.id])?.relation(table.id)?.1, &done.changes)?;
+        lock_written(session, &mut held, table.id, keys.as_ref(), DmlKind::Insert, cancel).await?;
+        done
+    } else {
+        let insertion = Insertion { table: table.id, rows, on_conflict: None, on_duplicate, parameters: &[], returning: None, cancel };
+        resolve(session, table, insertion, &mut held).await?
+    };
+    Ok((done.affected, write(session, table, done.changes, held, cancel).await?))
+}
+
+/// A table as it is now, if rows that were computed for it are still right. While its writer's lock is held, it gets no constraint.
+pub(super) fn current(catalog: &Catalog, table: &Relation) -> Result<Arc<Relation>> {
+    let now = catalog.relations.get(&table.id).filter(|now| !catalog.staged.contains_key(&now.id));
+    now.filter(|now| std::ptr::eq(now.as_ref(), table) || now.columns == table.columns).cloned().ok_or_else(|| altered(table))
+}
+
+/// Writes locked changes, or collects them for COMMIT. Locks are held until the change is visible.
+pub(crate) async fn write(
+    session: &mut Session,
+    table: &Relation,
+    changes: DmlChanges,
+    held: Held,
+    cancel: &Cancel,
+) -> Result<Option<Epoch>> {
+    if changes.is_empty() {
+        if session.transaction.is_open() {
+            session.transaction.keep(held);
+        }
+        return Ok(None);
+    }
+    let catalog = session.view.stored();
+    let table = current(&catalog, table)?;
+    if !session.transaction.is_open() && !catalog.has_constraints(&table) {
+        return commit::apply(session, vec![(table.id, changes)], Some(held), false, cancel).await.map(Some);
+    }
+    let is_own = session.begin_own();
+    session.transaction.keep(held);
+    let collected = Box::pin(constraints::collect_checked(session, vec![(table, changes)], cancel)).await;
+    commit::end_own(session, is_own, collected, cancel).await.map(|((), epoch)| epoch)
+}

@@ -1,0 +1,314 @@
+//! ALTER TABLE of columns.
+
+use super::{Altering, NOW, is_new_column};
+use crate::bind::ddl::{constraints, create, functions, sequences};
+use crate::bind::{Binder, dml};
+use crate::parse::{ColumnTree, Numbered, fold, walk_mut};
+use crate::statement::{BindContext, DdlStep, Rule};
+use eddyline_protocol::catalog::Identity;
+use eddyline_protocol::plan::EdgeFrom;
+use eddyline_protocol::{ColumnDef, ConnectorSpec, Edge, Head, Relation};
+use eddyline_types::{Error, Result, SqlState};
+use sqlparser::ast::{self, Ident, VisitorMut};
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+impl Altering<'_, '_> {
+    fn no_connector(&self, what: &str) -> Result<()> {
+        if self.new.spec.is_none() {
+            return Ok(());
+        }
+        Err(Error::unsupported(format!("{what} a column of a table with a connector is not supported"))
+            .with_hint("The connector reads it by this name. Create another table, or a view."))
+    }
+
+    /// Whether the column was added.
+    pub(super) fn add(&mut self, tree: &ColumnTree, if_not_exists: bool) -> Result<bool> {
+        if !is_new_column(&self.new, &tree.name.name, if_not_exists)? {
+            return Ok(false);
+        }
+        let mut column = create::column(self.binder, tree)?;
+        (column.nullable, column.required) = (true, !column.nullable || tree.numbered.is_some());
+        column.history = vec![(NOW, None)];
+        let has_default = column.default.as_deref().is_some_and(|d| !d.eq_ignore_ascii_case("null"));
+        let is_computed = has_default || column.generated.is_some() || tree.numbered.is_some();
+        if self.new.captured_from().is_some() && is_computed {
+            return Err(Error::unsupported("a new column of a captured table gets its values from the source, and has no default"));
+        }
+        if self.new.append_only && is_computed {
+            return Err(Error::unsupported("a column with a default cannot be added to an append-only table: its rows do not change")
+                .with_hint("Add it without one, then say ALTER COLUMN ... SET DEFAULT: older rows have NULL."));
+        }
+        let position = self.new.columns.len();
+        self.fills |= is_computed;
+        if column.required && !is_computed {
+            self.validate(Rule::NotNull(position));
+        }
+        self.new.columns.push(column);
+        tree.numbered.iter().try_for_each(|numbered| self.number(position, numbered)).map(|()| true)
+    }
+
+    /// Gives a column a sequence of its own.
+    fn number(&mut self, position: usize, numbered: &Numbered) -> Result<()> {
+        let sequence = sequences::of_column(self.binder, &mut self.new, position, numbered, &self.sequences)?;
+        self.sequences.push(sequence);
+        Ok(())
+    }
+
+    pub(super) fn add_identity(&mut self, position: usize, numbered: &Numbered) -> Result<()> {
+        let column = &self.new.columns[position];
+        let problem = match column {
+            ColumnDef { identity: Some(_), .. } => "is already an identity column",
+            ColumnDef { default: Some(_), .. } => "already has a default value",
+            _ if !column.is_required() => "must be declared NOT NULL before identity can be added",
+            _ => return self.number(position, numbered),
+        };
+        Err(Error::user(
+            SqlState::NOT_IN_PREREQUISITE_STATE,
+            format!("column \"{}\" of relation \"{}\" {problem}", column.name, self.new.name),
+        ))
+    }
+
+    pub(super) fn set_identity(&mut self, position: usize, identity: Option<Identity>, if_exists: bool) -> Result<()> {
+        let column = &mut self.new.columns[position];
+        if column.identity.is_none() {
+            let message = format!("column \"{}\" of relation \"{}\" is not an identity column", column.name, self.new.name);
+            return if if_exists { Ok(()) } else { Err(Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, message)) };
+        }
+        if identity.is_none() {
+            let relations = sequences::of_default(self.binder, column)?.iter().map(|sequence| sequence.id).collect();
+            self.steps.push(DdlStep::Drop { relations, cascade: false });
+            column.default = None;
+        }
+        column.identity = identity;
+        Ok(())
+    }
+
+    pub(super) fn drop(&mut self, position: usize, cascade: bool) -> Result<()> {
+        let column = self.new.columns[position].clone();
+        if self.new.watermarked_columns().contains(&position) {
+            return Err(Error::user(
+                SqlState::DEPENDENT_OBJECTS,
+                format!("column \"{}\" has the table's watermark and cannot be dropped", column.name),
+            ));
+        }
+        if self.new.captured_from().is_none() {
+            self.no_connector("dropping")?;
+        }
+        if self.new.columns.iter().filter(|c| !c.hidden).count() == 1 {
+            return Err(Error::unsupported("the only column of a table cannot be dropped").with_hint("Drop the table."));
+        }
+        let of = format!("column {} of table {}", column.name, self.new.name);
+        let mentions =
+            |c: &&ColumnDef| c.generated.as_ref().is_some_and(|text| replaced(text, &column.name, None).is_ok_and(|r| r.is_some()));
+        let mut details: Vec<String> = Vec::new();
+        details.extend(self.new.columns.iter().find(mentions).map(|c| format!("column {} of table {}", c.name, self.new.name)));
+        let readers = self.readers_of(position, self.without(position));
+        if !details.is_empty() || !cascade && !readers.is_empty() {
+            details.extend(readers.iter().map(|r| format!("{} {}", r.kind.name(), r.name)));
+            let lines: Vec<String> = details.iter().map(|what| format!("{what} depends on {of}")).collect();
+            return Err(Error::user(SqlState::DEPENDENT_OBJECTS, format!("cannot drop {of} because other objects depend on it"))
+                .with_detail(lines.join("\n"))
+                .with_hint("Use DROP ... CASCADE to drop the dependent objects too."));
+        }
+        self.new.rules.checks.retain(|check| !check.condition.columns.contains(&position));
+        self.new.rules.foreign_keys.retain(|key| !key.columns.contains(&position));
+        self.drop_referencing(&of, cascade, |columns| columns.contains(&position))?;
+        if self.new.key.contains(&position) {
+            self.drop_primary_key()?;
+        }
+        let indexes = self.binder.context.catalog.all_indexes(self.old.id).filter(|(_, of)| of.uses(position));
+        self.drop_relations(&readers.into_iter().chain(indexes.map(|(index, _)| index.clone())).collect::<Vec<_>>())?;
+        self.new.columns[position].drop_as(position + 1);
+        Ok(())
+    }
+
+    /// The table without a column.
+    fn without(&self, position: usize) -> Relation {
+        let mut table = self.new.clone();
+        table.columns[position].drop_as(position + 1);
+        table
+    }
+
+    /// Who cannot do without a column that is not there any more: by their queries, and by what runs.
+    fn readers_of(&self, position: usize, table: Relation) -> Vec<Arc<Relation>> {
+        let known = self.binder.context.catalog;
+        let mut catalog = known.clone();
+        catalog.relations.insert(self.new.id, Arc::new(table));
+        let context = BindContext { catalog: &catalog, ..self.binder.context };
+        let output = known.jobs.get(&self.new.id.into()).and_then(|job| job.graph.output).map(EdgeFrom::Fragment);
+        let runs_over = |reader: &Relation| {
+            let Some(job) = known.jobs.get(&reader.id.into()) else { return false };
+            let scans = |head: &Head| matches!(head, Head::Backfill { upstream, columns, .. } if *upstream == self.new.id && columns.contains(&position));
+            // To a backfill all columns go; it says itself which it takes.
+            let takes_all = |e: &Edge| job.graph.fragments.iter().any(|f| f.id == e.to && matches!(f.head, Head::Backfill { .. }));
+            job.graph.edges.iter().any(|e| Some(e.from) == output && e.columns.contains(&position) && !takes_all(e))
+                || job.graph.fragments.iter().any(|f| scans(&f.head))
+        };
+        let needs = |reader: &&Arc<Relation>| {
+            let planner = Binder::new(self.binder.parsed, &context, &[], false);
+            reader.function.as_ref().is_some_and(|f| !functions::works(&planner, f))
+                || runs_over(reader)
+                || reader
+                    .spec
+                    .as_ref()
+                    .and_then(ConnectorSpec::target_table)
+                    .is_some_and(|(id, to)| id == self.new.id && to.contains(&position))
+                || (reader.query.is_some() && Binder::new(self.binder.parsed, &context, &[], true).infer(|b| b.view(reader)).is_err())
+        };
+        known.dependents(self.new.id).filter(|r| r.index.is_none()).filter(needs).cloned().collect()
+    }
+
+    pub(super) fn rename(&mut self, position: usize, new: &str) -> Result<()> {
+        self.no_connector("renaming")?;
+        if self.has(new) {
+            let message = format!("column \"{new}\" of relation \"{}\" already exists", self.new.name);
+            return Err(Error::user(SqlState::DUPLICATE_COLUMN, message));
+        }
+        create::check_column_name(new)?;
+        let old = self.new.columns[position].name.clone();
+        let checks = self.new.rules.checks.iter_mut().map(|check| &mut check.condition.sql);
+        self.new
+            .columns
+            .iter_mut()
+            .flat_map(|column| &mut column.generated)
+            .chain(checks)
+            .try_for_each(|text| rename_in(text, &old, new))?;
+        self.renamed.push((old.clone(), new.to_owned()));
+        let column = &mut self.new.columns[position];
+        column.name = new.to_owned();
+        column.history.push((NOW, Some(old.clone())));
+        // Views know the old name, functions are planned again with every call.
+        let readers = self.readers_of(position, self.new.clone());
+        let broken = readers.iter().find(|r| r.function.is_some());
+        broken.map_or(Ok(()), |f| {
+            let message = format!("cannot rename column {old} of table {}: function {} names it", self.new.name, f.name);
+            Err(Error::user(SqlState::DEPENDENT_OBJECTS, message).with_hint("Drop the function, and create it with the new name."))
+        })
+    }
+
+    /// What has a value of its own kind has no default.
+    fn check_plain(&self, column: &ColumnDef) -> Result<()> {
+        let what = match (&column.generated, column.identity) {
+            (Some(_), _) => "a generated column",
+            (None, Some(_)) => "an identity column",
+            (None, None) => return Ok(()),
+        };
+        let message = format!("column \"{}\" of relation \"{}\" is {what}", column.name, self.new.name);
+        Err(Error::user(SqlState::SYNTAX_ERROR, message))
+    }
+
+    pub(super) fn set_default(&mut self, position: usize, default: Option<&ast::Expr>) -> Result<()> {
+        self.check_plain(&self.new.columns[position])?;
+        if let Some(default) = default {
+            dml::default_expr(self.binder, default, &self.new.columns[position])?;
+        }
+        self.new.columns[position].default = default.map(ToString::to_string);
+        Ok(())
+    }
+
+    pub(super) fn require(&mut self, position: usize) {
+        let column = &mut self.new.columns[position];
+        if column.nullable {
+            column.required = true;
+            self.validate(Rule::NotNull(position));
+        }
+    }
+
+    pub(super) fn allow_null(&mut self, position: usize) -> Result<()> {
+        let column = &self.new.columns[position];
+        if self.new.key.contains(&position) {
+            return Err(Error::user(SqlState::INVALID_TABLE_DEFINITION, format!("column \"{}\" is in a primary key", column.name)));
+        }
+        if column.identity.is_some() {
+            self.check_plain(column)?;
+        }
+        if !column.nullable && self.binder.context.catalog.dependents(self.new.id).any(|r| r.has_job() && r.index.is_none()) {
+            let message = format!("what reads table \"{}\" relies on column \"{}\" having no NULL", self.new.name, column.name);
+            return Err(Error::user(SqlState::DEPENDENT_OBJECTS, message)
+                .with_hint("Drop the materialized views and sinks that read it first, and create them again."));
+        }
+        let column = &mut self.new.columns[position];
+        (column.nullable, column.required) = (true, false);
+        Ok(())
+    }
+
+    pub(super) fn set_type(&mut self, position: usize, data_type: &ast::DataType, using: Option<&ast::Expr>) -> Result<()> {
+        let old = self.new.columns[position].clone();
+        let ColumnDef { length, declared, data_type: stored, .. } = self.binder.declared_type("", data_type)?;
+        let fits = match (old.length, length) {
+            (old, None) => old.is_none_or(|old| !old.blanks_ignored),
+            (None, Some(_)) => false,
+            (Some(old), Some(new)) => old.chars <= new.chars && old.blanks_ignored == new.blanks_ignored,
+        };
+        let keeps_values = stored == old.data_type && fits && (declared.is_none() || declared == old.declared) && using.is_none();
+        self.new.columns[position] = ColumnDef { length, declared, data_type: stored, ..old.clone() };
+        if keeps_values {
+            return Ok(());
+        }
+        if let Some(reader) = self.readers_of(position, self.without(position)).first() {
+            let detail = format!("{} {} depends on column \"{}\"", reader.kind.name(), reader.name, old.name);
+            return Err(Error::unsupported("cannot alter type of a column used by a view or rule").with_detail(detail));
+        }
+        let (column, catalog) = (&self.new.columns[position], self.binder.context.catalog);
+        dml::stored_default(self.binder, column).map_err(|error| error.context(format_args!("default for column \"{}\"", old.name)))?;
+        if self.new.key.contains(&position) && !create::is_key_type(&column.data_type) {
+            return Err(Error::unsupported(format!("column \"{}\" has a type that cannot be in a key", old.name)));
+        }
+        for (child, key) in
+            catalog.referencing(self.old.id).filter(|(child, key)| child.id != self.old.id && key.parent_columns.contains(&position))
+        {
+            constraints::check_types(child, key, &self.new)?;
+            self.steps.extend([DdlStep::Lock(child.id), DdlStep::Validate { table: child.id, rule: Rule::Constraint(key.name.clone()) }]);
+        }
+        self.conversions.insert(position, using.cloned());
+        self.rewrite("changing the type of a column")
+    }
+}
+
+/// Gives a column another name in the text of an expression.
+pub(super) fn rename_in(text: &mut String, old: &str, new: &str) -> Result<()> {
+    if let Some(renamed) = replaced(text, old, Some(new))? {
+        *text = renamed;
+    }
+    Ok(())
+}
+
+/// An expression over columns with another name for one of them; `None`: it does not name that one.
+fn replaced(text: &str, old: &str, new: Option<&str>) -> Result<Option<String>> {
+    struct Names<'a> {
+        old: &'a str,
+        new: Option<&'a str>,
+        found: bool,
+    }
+    impl VisitorMut for Names<'_> {
+        type Break = ();
+        fn pre_visit_expr(&mut self, expr: &mut ast::Expr) -> ControlFlow<()> {
+            if let ast::Expr::Identifier(ident) = expr
+                && fold(&ident.value, ident.quote_style.is_some()) == self.old
+            {
+                self.found = true;
+                if let Some(new) = self.new {
+                    *ident =
+                        if eddyline_types::identifier::quote_ident(new) == new { Ident::new(new) } else { Ident::with_quote('"', new) };
+                }
+            }
+            ControlFlow::Continue(())
+        }
+    }
+    let mut expr = dml::parse_expr(text)?;
+    let mut names = Names { old, new, found: false };
+    let _ = walk_mut(&mut expr, &mut names);
+    Ok(names.found.then(|| expr.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn expressions_follow_the_names_of_their_columns() {
+        assert_eq!(replaced("a + f(\"A\", b)", "a", Some("x y")).unwrap().as_deref(), Some("\"x y\" + f(\"A\", b)"));
+        assert_eq!(replaced("lower(b) || 'a'", "a", Some("c")).unwrap(), None);
+    }
+}

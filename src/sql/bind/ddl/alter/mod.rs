@@ -1,0 +1,285 @@
+//! ALTER TABLE and ALTER SOURCE: a relation with other columns or constraints.
+//!
+//! New columns come last in storage, dropped ones stay there without a name, so what is stored and what runs over the table keep their places. Views know the
+//! columns by the names, and as many of them, as when they were created ([`ColumnDef::name_for`]). Another type or key rewrites the table.
+
+mod columns;
+mod constraints;
+
+use super::{create, drop, index, replace};
+use crate::bind::{Binder, dml};
+use crate::parse::{AlterAction, AlterTree, Named};
+use crate::statement::{Bound, CreateRelation, Ddl, DdlStep, NEW_RELATION, Replace, Rule, Successor};
+use crate::stream::table::{check_generated, plan_table};
+use eddyline_protocol::catalog::CatalogChange;
+use eddyline_protocol::constraint::KeyPart;
+use eddyline_protocol::rights::Object;
+use eddyline_protocol::{ColumnDef, Relation, RelationKind};
+use eddyline_types::{Error, ObjectId, Result, SqlState};
+use sqlparser::ast;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+const TAG: &str = "ALTER TABLE";
+
+/// Stands for the number that the next relation gets.
+const NOW: ObjectId = ObjectId(0);
+
+pub(crate) fn bind_alter(binder: &Binder<'_>, tree: &AlterTree) -> Result<Bound> {
+    let old = match binder.relation(&tree.name) {
+        Err(e) if tree.if_exists && e.sqlstate() == SqlState::UNDEFINED_TABLE => return Ok(Bound::Nothing { tag: TAG }),
+        found => found?,
+    };
+    binder.own(&Object::Relation(old.id))?;
+    if tree.kind == RelationKind::Source {
+        return bind_source(binder, tree, &old);
+    }
+    if old.kind != RelationKind::Table {
+        return Err(Error::user(
+            SqlState::WRONG_OBJECT_TYPE,
+            format!("the columns of {} \"{}\" cannot be altered", old.kind.name(), old.name),
+        )
+        .with_hint(if old.kind == RelationKind::Source {
+            "Use ALTER SOURCE ... ADD COLUMN."
+        } else {
+            "Drop it, and create it anew."
+        }));
+    }
+    let mut altering = Altering {
+        binder,
+        old: &old,
+        new: Relation::clone(&old),
+        steps: Vec::new(),
+        sequences: Vec::new(),
+        renamed: Vec::new(),
+        conversions: BTreeMap::new(),
+        fills: false,
+        is_rewritten: false,
+        notices: Vec::new(),
+    };
+    tree.actions.iter().try_for_each(|action| altering.apply(action))?;
+    altering.finish()
+}
+
+/// A source only gets new columns. Jobs that read it already keep the columns that they were planned with.
+fn bind_source(binder: &Binder<'_>, tree: &AlterTree, old: &Relation) -> Result<Bound> {
+    if old.kind != RelationKind::Source {
+        return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" is not a source", old.name)));
+    }
+    if old.is_capture() {
+        return Err(Error::unsupported("a source of change data capture has no columns").with_hint("Alter its table."));
+    }
+    let mut new = old.clone();
+    for action in &tree.actions {
+        let AlterAction::Add { column, if_not_exists, constraints } = action else {
+            return Err(Error::unsupported("dropping, renaming or changing a column of a source is not supported")
+                .with_hint("Create another source, or a view."));
+        };
+        crate::bind::query::refuse(&[(!constraints.is_empty(), "a constraint on a source")])?;
+        let at = |e: Error| e.with_position(column.name.position);
+        if is_new_column(&new, &column.name.name, *if_not_exists).map_err(at)? {
+            create::check_not_numbered(column)?;
+            new.columns.push(ColumnDef { history: vec![(NOW, None)], ..create::column(binder, column).map_err(at)? });
+        }
+    }
+    if new.columns == old.columns {
+        return Ok(Bound::Nothing { tag: "ALTER SOURCE" });
+    }
+    finish_relation(binder, &mut new)?;
+    let change = CatalogChange::AlterTable { relation: Box::new(new), graph: None, from: old.columns.clone() };
+    Ok(Ddl::of_change("ALTER SOURCE", change, false).into())
+}
+
+/// Whether a column is to be added.
+fn is_new_column(relation: &Relation, name: &str, if_not_exists: bool) -> Result<bool> {
+    if relation.columns.iter().any(|c| c.name == name && !c.hidden) {
+        let message = format!("column \"{name}\" of relation \"{}\" already exists", relation.name);
+        return if if_not_exists { Ok(false) } else { Err(Error::user(SqlState::DUPLICATE_COLUMN, message)) };
+    }
+    if relation.columns.len() >= create::MAX_COLUMNS {
+        let message = format!("tables can have at most {} columns, dropped ones included", create::MAX_COLUMNS);
+        return Err(Error::user(SqlState::LIMIT_EXCEEDED, message));
+    }
+    Ok(true)
+}
+
+/// Checks the new columns, and brings the connector and the definition in line with them.
+fn finish_relation(binder: &Binder<'_>, new: &mut Relation) -> Result<()> {
+    let read = create::read_columns(new);
+    if let Some(spec) = &mut new.spec {
+        // A dropped column shifts those behind it.
+        spec.key = spec.key.iter().filter_map(|at| read.iter().position(|column| column.name == spec.columns[*at].name)).collect();
+        spec.columns = read;
+    }
+    new.captured_from().map_or(Ok(()), |_| super::capture::check_columns(new))?;
+    super::user_types::check_enum_columns(binder, new)?;
+    check_generated(binder, new)?;
+    new.definition = format!("{};\n{}", new.definition, super::secrets::definition(new.kind, &binder.parsed.text));
+    Ok(())
+}
+
+struct Altering<'a, 'b> {
+    binder: &'a Binder<'b>,
+    old: &'a Arc<Relation>,
+    new: Relation,
+    /// All but the table's own change, which [`Altering::finish`] puts among them.
+    steps: Vec<DdlStep>,
+    /// Of new SERIAL and identity columns.
+    sequences: Vec<Relation>,
+    /// Old and new names of columns.
+    renamed: Vec<(String, String)>,
+    /// Columns with another type, each with its USING.
+    conversions: BTreeMap<usize, Option<ast::Expr>>,
+    /// New columns have values in existing rows.
+    fills: bool,
+    is_rewritten: bool,
+    notices: Vec<String>,
+}
+
+impl Altering<'_, '_> {
+    fn apply(&mut self, action: &AlterAction) -> Result<()> {
+        match action {
+            AlterAction::Add { column, constraints, if_not_exists } => {
+                let is_new = self.add(column, *if_not_exists).map_err(|e| e.with_position(column.name.position))?;
+                constraints.iter().filter(|_| is_new).try_for_each(|constraint| self.add_constraint(constraint))
+            }
+            AlterAction::Drop { column, if_exists: true, .. } if !self.has(&column.name) => Ok(()),
+            AlterAction::Drop { column, cascade, .. } => self.at(column, |s, position| s.drop(position, *cascade)),
+            AlterAction::Rename { column, new } => self.at(column, |s, position| s.rename(position, &new.name)),
+            AlterAction::Default { column, default } => self.at(column, |s, position| s.set_default(position, default.as_deref())),
+            AlterAction::Required { column, required: true } => self.position(column).map(|position| self.require(position)),
+            AlterAction::Required { column, required: false } => self.at(column, Self::allow_null),
+            AlterAction::Type { column, data_type, using } => {
+                self.at(column, |s, position| s.set_type(position, data_type, using.as_deref()))
+            }
+            AlterAction::AddIdentity { column, numbered } => self.at(column, |s, position| s.add_identity(position, numbered)),
+            AlterAction::SetIdentity { column, identity, if_exists } => self.at(column, |s, at| s.set_identity(at, *identity, *if_exists)),
+            AlterAction::AddConstraint(constraint) => self.add_constraint(constraint),
+            AlterAction::DropConstraint { name, if_exists, cascade } => self.drop_constraint(name, *if_exists, *cascade),
+            AlterAction::RenameConstraint { name, new } => self.rename_constraint(name, new),
+            AlterAction::ValidateConstraint(name) => self.validate_constraint(name),
+            AlterAction::Defer { name, deferral } => self.defer(name, *deferral),
+        }
+    }
+
+    fn has(&self, name: &str) -> bool {
+        self.new.columns.iter().any(|c| c.name == name && !c.hidden)
+    }
+
+    fn position(&self, column: &Named) -> Result<usize> {
+        dml::visible_column(&self.new, &column.name).map_err(|e| e.with_position(column.position))
+    }
+
+    /// Does something with a column; what is wrong with it is said at its name.
+    fn at(&mut self, column: &Named, act: impl FnOnce(&mut Self, usize) -> Result<()>) -> Result<()> {
+        act(self, self.position(column)?).map_err(|e| e.with_position(column.position))
+    }
+
+    fn validate(&mut self, rule: Rule) {
+        self.steps.extend([DdlStep::Lock(self.old.id), DdlStep::Validate { table: self.old.id, rule }]);
+    }
+
+    fn rewrite(&mut self, what: &str) -> Result<()> {
+        if self.new.spec.is_some() || self.new.time != Default::default() {
+            return Err(Error::unsupported(format!(
+                "{what} is not supported in a table with a connector, a watermark or a retention period"
+            ))
+            .with_hint("Create another table, and INSERT INTO ... SELECT."));
+        }
+        self.is_rewritten = true;
+        Ok(())
+    }
+
+    /// Drops relations with what depends on them.
+    fn drop_relations(&mut self, relations: &[Arc<Relation>]) -> Result<()> {
+        relations.iter().filter(|r| r.index.is_none()).try_for_each(|r| self.binder.own(&Object::Relation(r.id)))?;
+        let relations: Vec<ObjectId> = drop::dependents_first(self.binder, relations).iter().map(|r| r.id).collect();
+        self.steps.extend((!relations.is_empty()).then_some(DdlStep::Drop { relations, cascade: true }));
+        Ok(())
+    }
+
+    /// Brings the records of the indexes that stay in line with the columns.
+    fn redefined_indexes(&self) -> Result<Vec<DdlStep>> {
+        let mut steps = Vec::new();
+        for old in index::indexes_after(self.binder.context.catalog, self.old, &self.steps).filter(|index| index.id != NEW_RELATION) {
+            let mut new = old.clone();
+            let Some(of) = &mut new.index else { continue };
+            let keys =
+                of.details.keys.iter_mut().filter_map(|key| if let KeyPart::Expression(expr) = &mut key.value { Some(expr) } else { None });
+            for expr in keys.chain(&mut of.details.predicate) {
+                self.renamed.iter().try_for_each(|(from, to)| columns::rename_in(&mut expr.sql, from, to))?;
+            }
+            if of.is_covering() && !self.is_rewritten {
+                new.columns = index::mirrored(&self.new.columns[..old.columns.len()]);
+            }
+            if !self.renamed.is_empty() {
+                new.definition = of.definition(&old.name, &self.new);
+            }
+            steps.extend((new != *old).then(|| super::constraints::redefined(old, new)));
+        }
+        Ok(steps)
+    }
+
+    /// The table's own change, and the values of its new columns.
+    fn in_place(&self) -> Result<Vec<DdlStep>> {
+        // What runs knows types and what may be NULL, not names.
+        let stored = |r: &Relation| r.columns.iter().map(|c| (c.data_type.clone(), c.nullable)).collect::<Vec<_>>();
+        let is_same = stored(&self.new) == stored(self.old) && self.new.spec == self.old.spec;
+        let graph = if is_same { None } else { Some(Box::new(plan_table(self.binder, &self.new)?)) };
+        let change = CatalogChange::AlterTable { relation: Box::new(self.new.clone()), graph, from: self.old.columns.clone() };
+        let fill =
+            self.fills.then(|| dml::fill_new_columns(self.binder, &Arc::new(self.new.clone()), self.old.columns.len())).transpose()?;
+        Ok(std::iter::once(DdlStep::Change(change)).chain(fill.map(|dml| DdlStep::Fill(Box::new(dml)))).collect())
+    }
+
+    /// The table's successor. Constraints on converted columns are bound and validated again.
+    fn rewritten(&mut self) -> Result<Vec<DdlStep>> {
+        let is_converted = |columns: &[usize]| columns.iter().any(|column| self.conversions.contains_key(column));
+        let (mut table, mut names) = (self.new.clone(), Vec::new());
+        for check in table.rules.checks.iter_mut().filter(|check| is_converted(&check.condition.columns)) {
+            check.condition = dml::row_condition(self.binder, &self.new, &dml::parse_expr(&check.condition.sql)?, "CHECK")?;
+            names.extend((!check.is_unvalidated).then(|| check.name.clone()));
+        }
+        for key in table.rules.foreign_keys.iter().filter(|key| is_converted(&key.columns) || key.parent == table.id) {
+            let parent = self.binder.context.catalog.relations.get(&key.parent).filter(|parent| parent.id != table.id);
+            super::constraints::check_types(&table, key, parent.map_or(&table, |parent| parent))?;
+            self.steps.push(DdlStep::Lock(key.parent));
+            names.extend((!key.is_unvalidated).then(|| key.name.clone()));
+        }
+        names.into_iter().for_each(|name| self.validate(Rule::Constraint(name)));
+        (table.id, table.table) = (NEW_RELATION, Some(crate::stream::MAIN_TABLE));
+        table.columns.iter_mut().for_each(|column| column.history.clear());
+        let load = dml::converted_rows(self.binder, self.old, &Arc::new(table.clone()), &self.conversions)?;
+        let graph = plan_table(self.binder, &table)?;
+        let successor = Successor::Table(Box::new(CreateRelation::new(table, Some(graph))), Box::new(load));
+        for step in &mut self.steps {
+            match step {
+                DdlStep::Validate { table, .. } if *table == self.old.id => *table = NEW_RELATION,
+                DdlStep::CreateIndex(index) => index.depends_on = vec![NEW_RELATION],
+                _ => {}
+            }
+        }
+        Ok(vec![DdlStep::Replace(Box::new(Replace { relations: replace::rebuilt_with(self.binder, self.old, "rewrite")?, successor }))])
+    }
+
+    fn finish(mut self) -> Result<Bound> {
+        let mut own = Vec::new();
+        if self.new != **self.old || self.is_rewritten {
+            finish_relation(self.binder, &mut self.new)?;
+            own.extend(self.sequences.iter().map(|sequence| DdlStep::Create(Box::new(CreateRelation::new(sequence.clone(), None)))));
+            own.extend(self.redefined_indexes()?);
+            own.extend(if self.is_rewritten { self.rewritten()? } else { self.in_place()? });
+        }
+        self.steps.extend((self.fills || self.is_rewritten).then_some(DdlStep::Lock(self.old.id)));
+        let phase = |step: &DdlStep| match step {
+            DdlStep::Lock(table) => (0, *table),
+            DdlStep::Change(_) | DdlStep::Drop { .. } => (1, NEW_RELATION),
+            _ => (2, NEW_RELATION),
+        };
+        self.steps.sort_by_key(phase);
+        self.steps.dedup_by(|a, b| matches!((a, b), (DdlStep::Lock(a), DdlStep::Lock(b)) if a == b));
+        let at = self.steps.partition_point(|step| phase(step).0 < 2);
+        self.steps.splice(at..at, own);
+        Ok(Ddl { notices: self.notices, ..Ddl::new(TAG, self.steps) }.into())
+    }
+}

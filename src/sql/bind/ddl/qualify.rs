@@ -1,0 +1,93 @@
+//! Stored SQL for a reader with another search path: `pg_dump` has none, and needs every name with its schema.
+
+use crate::bind::names::folded;
+use crate::parse::{Tree, fold, parse, walk};
+use eddyline_protocol::catalog::DEFAULT_SCHEMA;
+use eddyline_protocol::{Catalog, Relation, RelationKind};
+use eddyline_types::identifier::quote_ident;
+use sqlparser::ast::{self, TableFactor, Visitor};
+use sqlparser::dialect::PostgreSqlDialect;
+use sqlparser::tokenizer::{Location, Token, Tokenizer};
+use std::ops::ControlFlow;
+
+/// The unqualified names in FROM, and those that WITH defines.
+#[derive(Default)]
+struct TableNames {
+    places: Vec<Location>,
+    common: Vec<String>,
+}
+
+impl Visitor for TableNames {
+    type Break = ();
+
+    fn pre_visit_query(&mut self, query: &ast::Query) -> ControlFlow<()> {
+        self.common.extend(query.with.iter().flat_map(|with| &with.cte_tables).map(|table| folded(&table.alias.name)));
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_table_factor(&mut self, factor: &TableFactor) -> ControlFlow<()> {
+        let TableFactor::Table { name, args, .. } = factor else { return ControlFlow::Continue(()) };
+        let is_window = ["tumble", "hop", "session"].contains(&name.to_string().to_lowercase().as_str());
+        let table = match (name.0.as_slice(), args.as_ref().map(|args| args.args.first())) {
+            ([only], None) => only.as_ident(),
+            (_, Some(Some(ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(ast::Expr::Identifier(table)))))) if is_window => {
+                Some(table)
+            }
+            _ => None,
+        };
+        self.places.extend(table.map(|table| table.span.start));
+        ControlFlow::Continue(())
+    }
+}
+
+fn byte_of(text: &str, at: Location) -> usize {
+    let line: usize = text.split_inclusive('\n').take(at.line as usize - 1).map(str::len).sum();
+    line + text[line..].chars().take(at.column as usize - 1).map(char::len_utf8).sum::<usize>()
+}
+
+/// A query or an expression of an object in `schema`. Relations, functions, types and sequences get their schema unless `path` finds them.
+pub fn qualified(text: &str, catalog: &Catalog, schema: &str, path: &[String]) -> String {
+    let mut tables = TableNames::default();
+    for statement in parse(text).unwrap_or_default() {
+        if let Tree::Sql(tree) = &statement.tree {
+            let _ = walk(tree, &mut tables);
+        }
+    }
+    let mut tokens = Tokenizer::new(&PostgreSqlDialect {}, text).tokenize_with_location().unwrap_or_default();
+    tokens.retain(|token| !matches!(token.token, Token::Whitespace(_)));
+    let word = |at: usize| tokens.get(at).map(|token| token.token.to_string().to_lowercase()).unwrap_or_default();
+    let written = [schema.to_owned(), DEFAULT_SCHEMA.to_owned()];
+    let named = |name: &str, kind: Option<RelationKind>| {
+        let is_it = |found: &Relation| {
+            found.function.as_ref().map_or(&found.name, |function| &function.name) == name && kind.is_none_or(|kind| kind == found.kind)
+        };
+        written.iter().find_map(|schema| catalog.relations.values().find(|found| found.schema_name == *schema && is_it(found)))
+    };
+    let mut result = text.to_owned();
+    for (at, token) in tokens.iter().enumerate().rev() {
+        let before = word(at.wrapping_sub(1));
+        let (found, inside) = match &token.token {
+            Token::SingleQuotedString(name)
+                if word(at + 2) == "regclass" || ["nextval", "currval"].contains(&&*word(at.wrapping_sub(2))) =>
+            {
+                (catalog.named(name, &written).filter(|_| !name.contains('.')), 1)
+            }
+            Token::Word(name) if before != "." && word(at + 1) != "." => {
+                let name = fold(&name.value, name.quote_style.is_some());
+                let found = match () {
+                    () if tables.places.contains(&token.span.start) => named(&name, None).filter(|_| !tables.common.contains(&name)),
+                    () if word(at + 1) == "(" => named(&name, Some(RelationKind::Function)),
+                    () if before == "::" || before == "as" && word(at + 1) == ")" => named(&name, Some(RelationKind::Type)),
+                    () => None,
+                };
+                (found, 0)
+            }
+            _ => continue,
+        };
+        if let Some(found) = found.filter(|found| !path.contains(&found.schema_name)) {
+            let prefix = format!("{}.", quote_ident(&found.schema_name));
+            result.insert_str(byte_of(text, token.span.start) + inside, &if inside > 0 { prefix.replace('\'', "''") } else { prefix });
+        }
+    }
+    result
+}

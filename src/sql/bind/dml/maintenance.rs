@@ -1,0 +1,147 @@
+//! Expressions and plans over the stored rows of one table, for DDL.
+
+use super::Modification;
+use super::columns::{add_generated, stored_default};
+use super::update::refuse_append_only;
+use crate::bind::Binder;
+use crate::bind::query::scope::FromItem;
+use crate::bind::query::{QueryBinder, plans, refuse};
+use crate::encode::encode_expr;
+use crate::parse::walk_mut;
+use crate::statement::{Dml, DmlKind, Load};
+use datafusion::logical_expr::{Case, Expr};
+use eddyline_protocol::constraint::RowExpr;
+use eddyline_protocol::{ColumnDef, Relation};
+use eddyline_types::{Error, Result, SqlState};
+use sqlparser::ast::{self, VisitorMut};
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+impl QueryBinder<'_> {
+    /// Enters a level over all stored columns of a table.
+    fn enter_table(&mut self, table: &Relation, clause: &'static str) -> Result<FromItem> {
+        let mut item = self.stored(table, &table.name, true)?;
+        for columns in [&mut item.scope.columns, &mut item.scope.tables[0].columns] {
+            columns.iter_mut().zip(&table.columns).for_each(|(column, definition)| column.hidden = definition.hidden);
+        }
+        self.enter(&item, clause);
+        Ok(item)
+    }
+}
+
+pub(crate) fn without_parentheses(mut expr: &ast::Expr) -> &ast::Expr {
+    while let ast::Expr::Nested(inner) = expr {
+        expr = inner;
+    }
+    expr
+}
+
+/// The text of an expression that does not depend on the name of its table.
+fn unqualified(expr: &ast::Expr) -> String {
+    struct Bare;
+    impl VisitorMut for Bare {
+        type Break = ();
+        fn pre_visit_expr(&mut self, expr: &mut ast::Expr) -> ControlFlow<()> {
+            if let ast::Expr::CompoundIdentifier(path) = expr
+                && let [_, column] = path.as_slice()
+            {
+                *expr = ast::Expr::Identifier(column.clone());
+            }
+            ControlFlow::Continue(())
+        }
+    }
+    let mut expr = without_parentheses(expr).clone();
+    let _ = walk_mut(&mut expr, &mut Bare);
+    expr.to_string()
+}
+
+fn row_expr(binder: &Binder<'_>, table: &Relation, written: &ast::Expr, condition: Option<&'static str>) -> Result<RowExpr> {
+    // It outlives NOT NULL, and is evaluated without a session.
+    let table = Relation { columns: table.columns.iter().map(ColumnDef::loosened).collect(), ..table.clone() };
+    let inner = Binder::new(binder.parsed, &binder.context, &[], true);
+    let ((expr, schema), parameters) = inner.infer(|binder| {
+        let schema = binder.enter_table(&table, "a constraint or index")?.plan.schema().clone();
+        let expr = match condition {
+            Some(clause) => binder.condition(written, clause)?,
+            None => binder.expr(written).and_then(|value| binder.typed(value))?.expr,
+        };
+        Ok((expr, schema))
+    })?;
+    refuse(&[(plans::has_subquery(&expr) || !parameters.is_empty(), "a subquery or parameter in a constraint or index")])?;
+    if condition != Some("CHECK") && crate::stream::check_immutable(&expr).is_err() {
+        return Err(Error::user(SqlState::INVALID_OBJECT_DEFINITION, "functions in an index must be marked IMMUTABLE"));
+    }
+    let mut columns: Vec<usize> = expr.column_refs().iter().filter_map(|column| schema.maybe_index_of_column(column)).collect();
+    columns.sort_unstable();
+    Ok(RowExpr { sql: unqualified(written), expr: encode_expr(&expr, &schema)?, columns })
+}
+
+/// The condition of a CHECK, or the WHERE of an index.
+pub(crate) fn row_condition(binder: &Binder<'_>, table: &Relation, written: &ast::Expr, clause: &'static str) -> Result<RowExpr> {
+    row_expr(binder, table, written, Some(clause))
+}
+
+/// The key of an expression index. Its text has parentheses unless it is a function call.
+pub(crate) fn index_expr(binder: &Binder<'_>, table: &Relation, written: &ast::Expr) -> Result<RowExpr> {
+    let expr = row_expr(binder, table, written, None)?;
+    Ok(if matches!(without_parentheses(written), ast::Expr::Function(_)) {
+        expr
+    } else {
+        RowExpr { sql: format!("({})", expr.sql), ..expr }
+    })
+}
+
+/// `DELETE FROM table`.
+pub(crate) fn delete_all(binder: &Binder<'_>, table: &Arc<Relation>) -> Result<Dml> {
+    refuse_append_only(table, "TRUNCATE")?;
+    let (plan, _) = binder.infer(|binder| Ok(binder.enter_table(table, "DELETE")?.plan))?;
+    let values = plans::columns(&plan);
+    Modification::new(table, DmlKind::Delete, plan, values).finish(binder, &[])
+}
+
+/// The UPDATE that gives the columns from `first_new` on their defaults and generated values.
+pub(crate) fn fill_new_columns(binder: &Binder<'_>, table: &Arc<Relation>, first_new: usize) -> Result<Dml> {
+    let (plan, _) = binder.infer(|binder| Ok(binder.enter_table(table, "UPDATE")?.plan))?;
+    let old = plans::columns(&plan);
+    let mut new: BTreeMap<usize, Expr> = old.iter().cloned().enumerate().collect();
+    for (position, column) in table.columns.iter().enumerate().skip(first_new).filter(|(_, column)| column.default.is_some()) {
+        // A connector may have filled it meanwhile.
+        let when = vec![(Box::new(old[position].clone().is_null()), Box::new(stored_default(binder, column)?))];
+        new.insert(position, Expr::Case(Case::new(None, when, Some(Box::new(old[position].clone())))));
+    }
+    add_generated(binder, table, &mut new)?;
+    Modification::new(table, DmlKind::Update, plan, old.into_iter().chain(new.into_values()).collect()).finish(binder, &[])
+}
+
+/// The rows of a table as its successor stores them. `conversions`: the columns with another type, each with its USING.
+pub(crate) fn converted_rows(
+    binder: &Binder<'_>,
+    old: &Relation,
+    new: &Arc<Relation>,
+    conversions: &BTreeMap<usize, Option<ast::Expr>>,
+) -> Result<Load> {
+    let ((plan, mut values), _) = binder.infer(|binder| {
+        let item = binder.enter_table(old, "USING")?;
+        let mut values = BTreeMap::new();
+        for (position, column) in new.columns.iter().enumerate().filter(|(_, c)| !c.is_row_id() && c.generated.is_none()) {
+            let value = match (item.scope.columns.get(position).filter(|_| !column.hidden), conversions.get(&position)) {
+                (Some(_), Some(Some(using))) => binder.expr(using).and_then(|value| binder.assign(value, column))?.expr,
+                (Some(stored), _) => binder.assign(stored.value(), column).map_err(|_| not_castable(column))?.expr,
+                (None, _) => stored_default(binder.binder, column)?,
+            };
+            values.insert(position, value);
+        }
+        Ok((item.plan, values))
+    })?;
+    refuse(&[(values.values().any(plans::has_subquery), "a subquery in USING")])?;
+    add_generated(binder, new, &mut values)?;
+    let rows = Modification::new(new, DmlKind::Insert, plan, values.into_values().collect()).finish(binder, &[])?.rows;
+    Ok(Load { rows, reads: vec![old.id] })
+}
+
+fn not_castable(column: &ColumnDef) -> Error {
+    let (name, to) = (&column.name, eddyline_expr::pg_types::name(&column.data_type));
+    Error::user(SqlState::DATATYPE_MISMATCH, format!("column \"{name}\" cannot be cast automatically to type {to}"))
+        .with_hint(format!("You might need to specify \"USING {name}::{to}\"."))
+}
