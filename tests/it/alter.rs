@@ -80,7 +80,7 @@ async fn columns_come_and_go() {
         ("ALTER TABLE keyed ADD _row_id int", "42P16"),
         ("ALTER TABLE keyed DROP COLUMN nothing", "42703"),
         ("ALTER TABLE keyed RENAME a TO b", "42701"),
-        ("ALTER TABLE keyed ALTER a TYPE date", "42804"),
+        ("ALTER TABLE keyed ALTER a TYPE text", "0A000"),
         ("ALTER TABLE keyed ALTER twice SET DEFAULT 1", "42601"),
         ("ALTER TABLE m_keyed ADD x int", "42809"),
         ("ALTER TABLE short ALTER t TYPE varchar(3)", "22001"),
