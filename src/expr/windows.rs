@@ -2,6 +2,7 @@
 
 use crate::encode::{column_name, decode, positional_schema};
 use crate::errors::from_datafusion;
+use crate::range_frames::RangeFrame;
 use crate::running::{Running, running};
 use crate::walk::Walk;
 use arrow::array::{Array, ArrayRef, RecordBatch, RecordBatchOptions, new_empty_array};
@@ -26,6 +27,7 @@ pub struct CompiledWindow {
     columns: Vec<usize>,
     schema: SchemaRef,
     reach: Option<(usize, usize)>,
+    range: Option<RangeFrame>,
     running: Option<Running>,
     session: Option<(usize, i64)>,
 }
@@ -80,7 +82,8 @@ impl CompiledWindow {
             let narrow = schema.index_of_column(time.try_as_col()?).ok()?;
             Some((columns[narrow], gap))
         });
-        Ok(CompiledWindow { expr, data_type, columns, schema: schema.inner().clone(), reach, running, session })
+        let range = RangeFrame::of(&logical, expr.as_ref());
+        Ok(CompiledWindow { expr, data_type, columns, schema: schema.inner().clone(), reach, range, running, session })
     }
 
     /// The input columns that it reads, in the order in which `evaluate` wants them.
@@ -108,14 +111,31 @@ impl CompiledWindow {
         self.reach
     }
 
+    /// Whether its frame is a RANGE with two bounds.
+    pub fn has_range(&self) -> bool {
+        self.range.is_some()
+    }
+
+    fn batch(&self, columns: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
+        Ok(RecordBatch::try_new_with_options(self.schema.clone(), columns, &RecordBatchOptions::new().with_row_count(Some(rows)))?)
+    }
+
+    /// For such a call, the keys in all frames that contain one of some rows; `None`: not known.
+    pub fn keys_around(&self, columns: Vec<ArrayRef>, rows: usize) -> Option<std::ops::RangeInclusive<f64>> {
+        self.range.as_ref()?.around(&self.batch(columns, rows).ok()?).ok()?
+    }
+
+    /// The key of one row, in the terms of [`CompiledWindow::keys_around`].
+    pub fn key_of(&self, columns: Vec<ArrayRef>) -> Option<f64> {
+        self.range.as_ref()?.keys(&self.batch(columns, 1).ok()?).ok()??.iter().next()?
+    }
+
     /// One value for each row of a partition, whose rows are in the order of the call.
     pub fn evaluate(&self, columns: Vec<ArrayRef>, rows: usize) -> Result<ArrayRef> {
         if rows == 0 {
             return Ok(new_empty_array(&self.data_type));
         }
-        let options = RecordBatchOptions::new().with_row_count(Some(rows));
-        let batch = RecordBatch::try_new_with_options(self.schema.clone(), columns, &options)?;
-        let values = self.expr.evaluate(&batch).map_err(from_datafusion)?;
+        let values = self.expr.evaluate(&self.batch(columns, rows)?).map_err(from_datafusion)?;
         if values.len() != rows {
             return Err(Error::internal(format!("a window function gave {} values for {rows} rows", values.len())));
         }

@@ -6,6 +6,7 @@
 //! This crate knows no SQL text of the user, sends nothing to the actors and waits for no commit: `session` does.
 
 pub mod cancel;
+pub mod direct;
 pub mod engine;
 pub mod failure;
 pub mod feed;

@@ -188,6 +188,16 @@ impl RelationReader {
         Ok((found.keys().copied().collect(), arrow::compute::concat_batches(&batch.schema(), found.values())?))
     }
 
+    /// Whether the transaction has changed nothing here, and does not record what it reads.
+    pub(crate) fn has_only_stored_rows(&self) -> bool {
+        self.changes.is_none() && self.log.is_none()
+    }
+
+    /// See [`Snapshot::next_keys`].
+    pub(crate) async fn next_keys(&self, window: &eddyline_store::KeyWindow, count: usize) -> Result<Vec<Vec<u8>>> {
+        self.snapshot.next_keys(self.desc.id, self.epoch, window, count).await
+    }
+
     /// The rows that the transaction has written, with all columns; `None`: it has changed none.
     pub fn own_rows(&self) -> Result<Option<RecordBatch>> {
         let all: Vec<usize> = (0..self.relation.columns.len()).collect();

@@ -19,6 +19,7 @@ mod get;
 mod history;
 mod levels;
 mod merge;
+mod ordered_keys;
 mod pending;
 mod picker;
 mod prefixes;
@@ -31,5 +32,6 @@ pub mod verify;
 mod written;
 
 pub use garbage::{DeletionAuthority, GARBAGE_AT_ONCE};
+pub use ordered_keys::KeyWindow;
 pub use store::{ScanOptions, Snapshot, Store, StoreConfig};
 pub use written::{Written, WrittenBlocks};

@@ -503,6 +503,11 @@ impl Snapshot {
         crate::prefixes::prefixes(self, table, epoch, prefixes).await
     }
 
+    /// The first table keys of a window, in its order across vnodes. A key may be that of a deleted row: [`Snapshot::get`] tells.
+    pub async fn next_keys(&self, table: TableId, epoch: Epoch, window: &crate::KeyWindow, count: usize) -> Result<Vec<Vec<u8>>> {
+        crate::ordered_keys::next_keys(self, table, epoch, window, count).await
+    }
+
     /// The version that is pinned.
     pub fn version(&self) -> &Arc<Version> {
         &self.levels.version

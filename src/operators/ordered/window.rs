@@ -1,4 +1,4 @@
-//! Window functions: computed over whole partitions, before and after an epoch, for those that it touches.
+//! Window functions: computed before and after an epoch, over the rows near its changes or over their whole partitions.
 
 use super::rows::{Change, Partitions, Reach};
 use super::running::{self, Calls, State, Values};
@@ -95,6 +95,15 @@ fn pairs(partitions: &Partitions, before: &Rows, after: &Rows) -> Pairs {
     pairs
 }
 
+/// Widens the part of a partition around a change to all RANGE frames that contain a changed row.
+fn with_frames(partitions: &Partitions, change: &Change, call: &CompiledWindow, part: Range<usize>) -> Result<Range<usize>> {
+    let (list, changed) = (partitions.list(change.slot), partitions.deltas(change).map(|(row, _)| row).collect::<Vec<_>>());
+    let columns = |rows: &[u32]| call.columns().iter().map(|column| partitions.gather(*column, rows)).collect::<Result<Vec<_>>>();
+    let Some(keys) = call.keys_around(columns(&changed)?, changed.len()) else { return Ok(0..list.len()) };
+    let is_near = |row: &u32| columns(&[*row]).ok().and_then(|columns| call.key_of(columns)).is_some_and(|key| keys.contains(&key));
+    Ok(list[..part.start].partition_point(|row| !is_near(row))..part.end + list[part.end..].partition_point(is_near))
+}
+
 impl Functions {
     /// Compiles the calls of a node over its input.
     pub fn new(node: &WindowNode, input: &Schema) -> Result<Self> {
@@ -102,7 +111,7 @@ impl Functions {
         let calls: Vec<(CompiledWindow, String)> = calls.collect::<Result<_>>()?;
         let running = Calls::of(calls.iter().map(|(call, _)| call));
         let others = calls.iter().filter(|(call, _)| call.running().is_none());
-        let reaches = others.map(|(call, _)| call.reach()).collect::<Option<Vec<_>>>();
+        let reaches = others.map(|(call, _)| call.reach().or(call.has_range().then_some((0, 0)))).collect::<Option<Vec<_>>>();
         let margin = reaches.filter(|_| !running.see_all()).map(|all| {
             let (before, after) = all.into_iter().fold((0, 0), |(b, a), (before, after)| (b.max(before), a.max(after)));
             // Rows whose value may change, and those that they look at. What lies further out looks the same before and after.
@@ -116,6 +125,9 @@ impl Functions {
     /// The part of a partition whose values a change can affect, with the rows that they depend on.
     pub fn around(&self, partitions: &Partitions, change: &Change, reach: Reach) -> Result<Range<usize>> {
         let mut part = partitions.around(change, reach);
+        for (call, _) in self.calls.iter().filter(|(call, _)| call.has_range() && reach.margin.is_some()) {
+            part = with_frames(partitions, change, call, part)?;
+        }
         let Some((column, gap)) = self.session.filter(|_| !part.is_empty()) else { return Ok(part) };
         let list = partitions.list(change.slot);
         // For each row but the first, whether it is in the session of the one before.
@@ -137,7 +149,7 @@ impl Functions {
     /// How far around a change its partition is to be looked at. To be asked before it is applied.
     pub fn reach(&self, partitions: &Partitions, change: &Change) -> Result<Reach> {
         let to_end = self.margin.is_some() && self.running.shift(partitions, change)?;
-        Ok(Reach { margin: self.margin, peers: self.running.see_peers(), to_end })
+        Ok(Reach { margin: self.margin, peers: self.running.see_peers() || self.calls.iter().any(|(call, _)| call.has_range()), to_end })
     }
 
     /// What the running calls know behind the first rows of a partition.

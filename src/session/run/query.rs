@@ -9,6 +9,7 @@ use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
 use eddyline_env::clock;
 use eddyline_protocol::frontier::Frontier;
 use eddyline_protocol::{Catalog, JobStatus, RelationKind};
+use eddyline_serving::direct;
 use eddyline_serving::query::scalars;
 use eddyline_serving::{Cancel, Freshness, PointRead, Profile, QueryRun, ReadPoint};
 use eddyline_sql::statement::{Lookup, LookupValue, SelectQuery};
@@ -62,6 +63,11 @@ async fn profiled(
     }
     let (optimize, without_rule) =
         (session.variables.is_on("eddy_optimizer"), session.variables.get("eddy_disabled_rule").unwrap_or_default());
+    if let Some(plan) = select.direct.as_ref().filter(|_| optimize && without_rule.is_empty() && profile.is_none())
+        && let Some(batch) = cancel.race(Box::pin(direct::run(&point, plan, parameters, &select.query.output))).await?
+    {
+        return Ok(Outcome::batch(Tag::Rows(select.tag), batch).at(epoch).with_notices(warnings));
+    }
     let run = QueryRun { query: &select.query, parameters, cancel, optimize, without_rule, profile };
     let rows = Box::pin(session.frontend.serving().query(&point, run)).await?;
     Ok(Outcome::rows(Tag::Rows(select.tag), rows.schema, rows.rows).at(epoch).with_notices(warnings))

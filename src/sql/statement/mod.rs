@@ -336,6 +336,8 @@ pub struct SelectQuery {
     pub parameters: Vec<DataType>,
     /// The same query as a read of one key or key prefix, when it is one.
     pub lookup: Option<Lookup>,
+    /// Else a plan of such reads, if there is one. It may turn out to read too much.
+    pub direct: Option<Arc<eddyline_expr::direct::DirectPlan>>,
     /// User relations that the query reads, views expanded, without duplicates.
     pub reads: Vec<ObjectId>,
     /// Command tag without the row count: `SELECT`, `SHOW`.

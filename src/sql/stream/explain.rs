@@ -26,6 +26,10 @@ pub(crate) fn bind_explain(inner: &Parsed, context: &BindContext<'_>, json: bool
                 lines.push(String::new());
                 lines.push(lookup(found, context.catalog));
             }
+            if let Some(direct) = &select.direct {
+                lines.extend([String::new(), "Direct plan:".to_owned()]);
+                lines.extend(direct.lines.iter().map(|line| format!("  {line}")));
+            }
         }
         Bound::Dml(dml) => {
             lines.push(format!("{:?} of {}", dml.kind, relation_name(context.catalog, dml.relation)));

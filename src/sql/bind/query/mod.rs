@@ -8,6 +8,8 @@
 mod as_of;
 pub(super) mod client;
 mod ctes;
+mod direct;
+mod flat;
 mod from;
 mod grouping;
 mod joins;

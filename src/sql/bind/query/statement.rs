@@ -86,9 +86,10 @@ pub(crate) fn bind_select(binder: &Binder<'_>, query: &Query) -> Result<SelectQu
     let parameters = planned.parameters.clone();
     let locking = locked_rows(binder, &parameters)?;
     let lookup = lookup::recognise(&planned.plan, binder.context.catalog);
+    let direct = lookup.is_none().then(|| super::direct::plan(&planned.plan, binder.context.catalog, &parameters)).flatten().map(Arc::new);
     let reads = binder.reads.borrow().iter().copied().collect();
     let query = planned.returned(binder.context.catalog);
-    Ok(SelectQuery { query, parameters, lookup, reads, tag: "SELECT", locking })
+    Ok(SelectQuery { query, parameters, lookup, direct, reads, tag: "SELECT", locking })
 }
 
 /// The rows that the statement's FOR UPDATE clauses lock.

@@ -115,6 +115,7 @@ fn rows(names: &[&str], rows: Vec<Vec<String>>) -> Result<Bound> {
         query,
         parameters: Vec::new(),
         lookup: None,
+        direct: None,
         reads: Vec::new(),
         tag: "SHOW",
         locking: Vec::new(),

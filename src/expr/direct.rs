@@ -1,0 +1,155 @@
+//! Direct plans: queries that read a few rows by key, and run without the query engine. A prepared statement keeps its plan.
+//!
+//! The rows of one relation are read, then others are looked up for each of them. The columns of every read are appended to those before it.
+
+use crate::CompiledExpr;
+use crate::encode::column_name;
+use crate::errors::from_datafusion;
+use crate::guard::guarded;
+use crate::walk::Walk;
+use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions, UInt32Array};
+use arrow::compute::{SortOptions, take};
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use datafusion::common::Column;
+use datafusion::common::tree_node::Transformed;
+use datafusion::logical_expr::Expr;
+use eddyline_types::{Error, ObjectId, Result};
+use std::sync::Arc;
+
+/// See the module's documentation.
+#[derive(Debug)]
+pub struct DirectPlan {
+    /// Where the first rows are.
+    pub first: DirectRead,
+    /// How they are found.
+    pub access: Access,
+    /// Conditions on those alone.
+    pub first_filters: Vec<Formula>,
+    /// In order.
+    pub joins: Vec<KeyJoin>,
+    /// Conditions on the joined rows.
+    pub filters: Vec<Formula>,
+    /// Empty if the rows come in the wanted order.
+    pub sort: Vec<(Formula, SortOptions)>,
+    /// OFFSET.
+    pub skip: Option<Formula>,
+    /// LIMIT.
+    pub fetch: Option<Formula>,
+    /// The result's columns.
+    pub output: Vec<Formula>,
+    /// For EXPLAIN.
+    pub lines: Vec<String>,
+}
+
+/// Some columns of a table or a materialized view.
+#[derive(Debug)]
+pub struct DirectRead {
+    /// It, or one of its indexes.
+    pub relation: ObjectId,
+    /// Positions and types.
+    pub columns: Vec<(usize, DataType)>,
+}
+
+/// How the first rows are found.
+#[derive(Debug)]
+pub enum Access {
+    /// By values of the first key columns, which cover the distribution. At most one column has several.
+    Keys(Vec<KeyValues>),
+    /// In key order.
+    Range(KeyRangeRead),
+}
+
+/// The values of a key column.
+#[derive(Debug)]
+pub enum KeyValues {
+    /// `=` and IN.
+    Listed(Vec<Formula>),
+    /// `= ANY`.
+    Array(Formula),
+}
+
+/// The rows with given first key columns, between two values of the next one.
+#[derive(Debug)]
+pub struct KeyRangeRead {
+    /// One value for each.
+    pub prefix: Vec<Formula>,
+    /// The lower and the upper bound, each with whether it is included.
+    pub bounds: [Option<(Formula, bool)>; 2],
+    /// From the largest key down.
+    pub is_reversed: bool,
+}
+
+/// A lookup for each row so far.
+#[derive(Debug)]
+pub struct KeyJoin {
+    /// What is looked up.
+    pub read: DirectRead,
+    /// Values of its first key columns, which cover the distribution.
+    pub key: Vec<Formula>,
+    /// For a LEFT JOIN, the rest of its condition.
+    pub outer: Option<Vec<Formula>>,
+}
+
+/// What a formula reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Operand {
+    Column(usize),
+    Parameter(usize),
+}
+
+/// An expression over the columns read so far and the statement's parameters.
+#[derive(Debug)]
+pub struct Formula {
+    expr: CompiledExpr,
+    operands: Vec<Operand>,
+    schema: SchemaRef,
+}
+
+impl Formula {
+    /// `locate` gives the position and type of a column.
+    pub fn new(expr: &Expr, parameters: &[DataType], locate: &dyn Fn(&Column) -> Option<(usize, DataType)>) -> Result<Self> {
+        let (mut operands, mut fields) = (Vec::new(), Vec::new());
+        let numbered = expr.clone().map_up(|part| {
+            let found = match &part {
+                Expr::Column(column) => locate(column).map(|(at, of)| (Operand::Column(at), of)),
+                Expr::Placeholder(parameter) => {
+                    let at = parameter.id[1..].parse::<usize>().ok().and_then(|number| number.checked_sub(1));
+                    at.and_then(|at| Some((Operand::Parameter(at), parameters.get(at)?.clone())))
+                }
+                _ => return Ok(Transformed::no(part)),
+            };
+            let (operand, of) = found.ok_or_else(|| datafusion::common::plan_datafusion_err!("{part} is not known"))?;
+            let at = operands.iter().position(|known| *known == operand).unwrap_or_else(|| {
+                fields.push(Field::new(column_name(operands.len()), of, true));
+                operands.push(operand);
+                operands.len() - 1
+            });
+            Ok(Transformed::yes(Expr::Column(Column::new_unqualified(column_name(at)))))
+        });
+        let (expr, schema) = (numbered.and_then(|done| guarded(done.data)).map_err(from_datafusion)?, Schema::new(fields));
+        Ok(Formula { expr: CompiledExpr::from_logical(&expr, &schema)?, operands, schema: Arc::new(schema) })
+    }
+
+    /// Of its values.
+    pub fn data_type(&self) -> &DataType {
+        self.expr.data_type()
+    }
+
+    /// One value for each row.
+    pub fn evaluate(&self, columns: &[ArrayRef], rows: usize, parameters: &[ArrayRef]) -> Result<ArrayRef> {
+        let value = |operand: &Operand| match *operand {
+            Operand::Column(at) => Ok(columns[at].clone()),
+            Operand::Parameter(at) => match parameters.get(at) {
+                Some(given) if rows == 1 => Ok(given.clone()),
+                Some(given) => Ok(take(given, &UInt32Array::from_value(0, rows), None)?),
+                None => Err(Error::internal("a parameter has no value")),
+            },
+        };
+        if let Some(at) = self.expr.as_column() {
+            return value(&self.operands[at]);
+        }
+        let (values, options) =
+            (self.operands.iter().map(value).collect::<Result<_>>()?, RecordBatchOptions::new().with_row_count(Some(rows)));
+        self.expr.evaluate_strict(&RecordBatch::try_new_with_options(self.schema.clone(), values, &options)?)
+    }
+}

@@ -1,0 +1,256 @@
+//! Runs direct plans on the session's own thread. `range` reads in key order.
+//!
+//! A run gives up when it reads too much, or meets anything that its plan did not foresee. The query engine then answers, also with the right error.
+
+mod range;
+
+use crate::pin::ReadPoint;
+use crate::reader::RelationReader;
+use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, BooleanArray, RecordBatch, RecordBatchOptions, UInt32Array, new_empty_array};
+use arrow::compute::{FilterBuilder, SortColumn, cast, concat, lexsort_to_indices, take, take_arrays};
+use arrow::datatypes::{DataType, Int64Type, SchemaRef};
+use eddyline_expr::direct::{Access, DirectPlan, DirectRead, Formula, KeyJoin, KeyValues};
+use eddyline_types::key::prefix_range;
+use eddyline_types::{Error, ErrorKind, Result};
+use futures::TryStreamExt;
+use std::collections::HashSet;
+
+/// Rows and bytes that a run may read.
+const MAX_ROWS: usize = 8192;
+const MAX_BYTES: usize = 8 << 20;
+
+/// Why a run ends early.
+enum Stop {
+    ForEngine,
+    Failed(Error),
+}
+
+impl From<Error> for Stop {
+    fn from(error: Error) -> Self {
+        // The engine would wait for the store once more.
+        if matches!(error.kind(), ErrorKind::User | ErrorKind::Internal) { Stop::ForEngine } else { Stop::Failed(error) }
+    }
+}
+
+impl From<arrow::error::ArrowError> for Stop {
+    fn from(_: arrow::error::ArrowError) -> Self {
+        Stop::ForEngine
+    }
+}
+
+type Step<T> = std::result::Result<T, Stop>;
+
+/// The columns that were read so far.
+#[derive(Default)]
+struct Joined {
+    columns: Vec<ArrayRef>,
+    rows: usize,
+}
+
+impl Joined {
+    fn of(batch: &RecordBatch) -> Self {
+        Joined { columns: batch.columns().to_vec(), rows: batch.num_rows() }
+    }
+
+    fn picked(&self, rows: &UInt32Array) -> Step<Self> {
+        Ok(Joined { columns: take_arrays(&self.columns, rows, None)?, rows: rows.len() })
+    }
+
+    fn together(mut parts: Vec<Joined>) -> Step<Self> {
+        if parts.len() <= 1 {
+            return Ok(parts.pop().unwrap_or_default());
+        }
+        let column = |at: usize| concat(&parts.iter().map(|part| part.columns[at].as_ref()).collect::<Vec<_>>());
+        let columns = (0..parts[0].columns.len()).map(column).collect::<std::result::Result<_, _>>()?;
+        Ok(Joined { columns, rows: parts.iter().map(|part| part.rows).sum() })
+    }
+}
+
+struct DirectRun<'a> {
+    point: &'a ReadPoint,
+    parameters: &'a [ArrayRef],
+    /// Read so far.
+    rows: usize,
+    bytes: usize,
+}
+
+/// The result; `None`: the query engine has to compute it.
+pub async fn run(point: &ReadPoint, plan: &DirectPlan, parameters: &[ArrayRef], output: &SchemaRef) -> Result<Option<RecordBatch>> {
+    match (DirectRun { point, parameters, rows: 0, bytes: 0 }).result(plan, output).await {
+        Ok(batch) => Ok(Some(batch)),
+        Err(Stop::ForEngine) => Ok(None),
+        Err(Stop::Failed(error)) => Err(error),
+    }
+}
+
+fn key_type(reader: &RelationReader, at: usize) -> &DataType {
+    reader.desc().schema.field(reader.desc().key[at].column).data_type()
+}
+
+/// Values as those of a key column. An integer that it cannot hold becomes NULL, and so matches nothing.
+fn as_key(values: ArrayRef, of: &DataType) -> Step<ArrayRef> {
+    match values.data_type() {
+        same if same == of => Ok(values),
+        own if own.is_signed_integer() && of.is_signed_integer() => Ok(cast(&values, of)?),
+        _ => Err(Stop::ForEngine),
+    }
+}
+
+impl DirectRun<'_> {
+    fn value(&self, formula: &Formula) -> Step<ArrayRef> {
+        Ok(formula.evaluate(&[], 1, self.parameters)?)
+    }
+
+    /// OFFSET or LIMIT.
+    fn count(&self, formula: Option<&Formula>) -> Step<Option<usize>> {
+        let Some(value) = formula.map(|formula| self.value(formula)).transpose()?.filter(|value| value.is_valid(0)) else {
+            return Ok(None);
+        };
+        let count = value.as_primitive_opt::<Int64Type>().and_then(|value| usize::try_from(value.value(0)).ok());
+        count.map(Some).ok_or(Stop::ForEngine)
+    }
+
+    fn reader(&self, read: &DirectRead) -> Step<(RelationReader, Vec<usize>)> {
+        let reader = RelationReader::new(self.point, read.relation)?;
+        let is_level = reader.relation().index.as_ref().is_none_or(|index| self.point.indexes(index.table).any(|id| id == read.relation));
+        let is_there = |(at, of): &(usize, DataType)| reader.schema().fields().get(*at).is_some_and(|field| field.data_type() == of);
+        if !is_level || reader.is_weighted() || !read.columns.iter().all(is_there) {
+            return Err(Stop::ForEngine);
+        }
+        Ok((reader, read.columns.iter().map(|(at, _)| *at).collect()))
+    }
+
+    fn spend(&mut self, rows: usize, batch: Option<&RecordBatch>) -> Step<()> {
+        self.rows += rows;
+        self.bytes += batch.filter(|batch| batch.num_rows() > 1).map_or(0, eddyline_types::chunk::slice_bytes);
+        if self.rows > MAX_ROWS || self.bytes > MAX_BYTES { Err(Stop::ForEngine) } else { Ok(()) }
+    }
+
+    /// The rows for some values of the first key columns, each with the number of its value. These ascend.
+    async fn find(&mut self, read: &DirectRead, values: Vec<ArrayRef>, count: usize, is_set: bool) -> Step<(Vec<u32>, Joined)> {
+        self.spend(count, None)?;
+        let (reader, columns) = self.reader(read)?;
+        let values = values.into_iter().enumerate().map(|(at, values)| as_key(values, key_type(&reader, at))).collect::<Step<Vec<_>>>()?;
+        let keys = reader.desc().key_codec()?.encode(&values, count)?;
+        let mut seen = HashSet::with_capacity(if is_set { count } else { 0 });
+        let is_wanted = |at: &usize| values.iter().all(|column| column.is_valid(*at)) && (!is_set || seen.insert(keys.value(*at)));
+        let wanted: Vec<usize> = (0..count).filter(is_wanted).collect();
+        if values.len() == reader.desc().key.len() {
+            let keys =
+                if wanted.len() == count { keys.clone() } else { BinaryArray::from_iter_values(wanted.iter().map(|at| keys.value(*at))) };
+            let (found, batch) = reader.get(&keys, &columns).await?;
+            self.spend(0, Some(&batch))?;
+            return Ok((found.into_iter().map(|at| wanted[at] as u32).collect(), Joined::of(&batch)));
+        }
+        let mut parts = vec![Joined { columns: read.columns.iter().map(|(_, of)| new_empty_array(of)).collect(), rows: 0 }];
+        let mut owners = Vec::new();
+        for at in wanted {
+            let mut batches = reader.scan(vec![prefix_range(keys.value(at).to_vec())], columns.clone(), None)?;
+            while let Some(batch) = batches.try_next().await? {
+                self.spend(batch.num_rows(), Some(&batch))?;
+                owners.resize(owners.len() + batch.num_rows(), at as u32);
+                parts.push(Joined::of(&batch));
+            }
+        }
+        Ok((owners, Joined::together(parts)?))
+    }
+
+    async fn by_keys(&mut self, read: &DirectRead, key: &[KeyValues]) -> Step<Joined> {
+        let column = |values: &KeyValues| match values {
+            KeyValues::Listed(formulas) if formulas.len() == 1 => self.value(&formulas[0]),
+            KeyValues::Listed(formulas) => {
+                let all = formulas.iter().map(|formula| self.value(formula)).collect::<Step<Vec<_>>>()?;
+                Ok(concat(&all.iter().map(AsRef::as_ref).collect::<Vec<_>>())?)
+            }
+            KeyValues::Array(formula) => {
+                let array = self.value(formula)?;
+                let list = array.as_list_opt::<i32>().ok_or(Stop::ForEngine)?;
+                Ok(if list.is_valid(0) { list.value(0) } else { list.values().slice(0, 0) })
+            }
+        };
+        let mut values = key.iter().map(column).collect::<Step<Vec<_>>>()?;
+        let count = values.iter().map(|column| column.len()).find(|count| *count != 1).unwrap_or(1);
+        for column in values.iter_mut().filter(|column| column.len() != count) {
+            *column = take(column, &UInt32Array::from_value(0, count), None)?;
+        }
+        Ok(self.find(read, values, count, count > 1).await?.1)
+    }
+
+    /// One condition after the other, each for the rows that are left.
+    fn filtered(&self, mut rows: Joined, conditions: &[Formula]) -> Step<Joined> {
+        for condition in conditions {
+            let holds = condition.evaluate(&rows.columns, rows.rows, self.parameters)?;
+            let holds: &BooleanArray = holds.as_boolean_opt().ok_or(Stop::ForEngine)?;
+            if holds.true_count() < rows.rows {
+                let kept = FilterBuilder::new(holds).build();
+                let columns = rows.columns.iter().map(|column| kept.filter(column)).collect::<std::result::Result<_, _>>()?;
+                rows = Joined { columns, rows: kept.count() };
+            }
+        }
+        Ok(rows)
+    }
+
+    /// Keeps the order of the left rows.
+    async fn join(&mut self, left: Joined, join: &KeyJoin) -> Step<Joined> {
+        let key = join.key.iter().map(|formula| formula.evaluate(&left.columns, left.rows, self.parameters)).collect::<Result<_>>()?;
+        let (owners, right) = self.find(&join.read, key, left.rows, false).await?;
+        let is_one_each = owners.iter().copied().eq(0..left.rows as u32);
+        let owners = UInt32Array::from(owners);
+        let mut pairs = if is_one_each { Joined { columns: left.columns.clone(), ..left } } else { left.picked(&owners)? };
+        pairs.columns.extend(right.columns);
+        let Some(conditions) = &join.outer else { return Ok(pairs) };
+        pairs.columns.push(std::sync::Arc::new(owners));
+        let mut pairs = self.filtered(pairs, conditions)?;
+        let owners = pairs.columns.pop().ok_or(Stop::ForEngine)?;
+        let mut matches = owners.as_primitive::<arrow::datatypes::UInt32Type>().values().iter().zip(0u32..).peekable();
+        let mut picks: Vec<(u32, Option<u32>)> = Vec::with_capacity(left.rows);
+        for row in 0..left.rows as u32 {
+            let before = picks.len();
+            picks.extend(std::iter::from_fn(|| matches.next_if(|(owner, _)| **owner == row)).map(|(_, pair)| (row, Some(pair))));
+            picks.extend((picks.len() == before).then_some((row, None)));
+        }
+        let mut all = left.picked(&picks.iter().map(|(row, _)| *row).collect())?;
+        all.columns.extend(take_arrays(
+            &pairs.columns[left.columns.len()..],
+            &picks.iter().map(|(_, pair)| *pair).collect::<UInt32Array>(),
+            None,
+        )?);
+        Ok(all)
+    }
+
+    /// What the joins and conditions make of some first rows.
+    async fn completed(&mut self, plan: &DirectPlan, first: Joined) -> Step<Joined> {
+        let mut rows = self.filtered(first, &plan.first_filters)?;
+        for join in &plan.joins {
+            rows = self.join(rows, join).await?;
+        }
+        self.filtered(rows, &plan.filters)
+    }
+
+    async fn result(mut self, plan: &DirectPlan, output: &SchemaRef) -> Step<RecordBatch> {
+        let (skip, fetch) = (self.count(plan.skip.as_ref())?.unwrap_or(0), self.count(plan.fetch.as_ref())?);
+        let end = fetch.map(|fetch| fetch.saturating_add(skip));
+        let mut rows = match &plan.access {
+            Access::Keys(key) => {
+                let first = self.by_keys(&plan.first, key).await?;
+                self.completed(plan, first).await?
+            }
+            Access::Range(range) => Box::pin(self.in_order(plan, range, end.filter(|_| plan.sort.is_empty()))).await?,
+        };
+        if rows.rows <= skip {
+            return Ok(RecordBatch::new_empty(output.clone()));
+        }
+        if !plan.sort.is_empty() && rows.rows > 1 {
+            let key = |(formula, options): &(Formula, _)| {
+                Ok(SortColumn { values: formula.evaluate(&rows.columns, rows.rows, self.parameters)?, options: Some(*options) })
+            };
+            rows = rows.picked(&lexsort_to_indices(&plan.sort.iter().map(key).collect::<Result<Vec<_>>>()?, end)?)?;
+        }
+        let count = end.map_or(rows.rows, |end| end.min(rows.rows)).saturating_sub(skip);
+        if count < rows.rows {
+            rows.columns.iter_mut().for_each(|column| *column = column.slice(skip.min(rows.rows), count));
+        }
+        let columns = plan.output.iter().map(|formula| formula.evaluate(&rows.columns, count, self.parameters)).collect::<Result<_>>()?;
+        Ok(RecordBatch::try_new_with_options(output.clone(), columns, &RecordBatchOptions::new().with_row_count(Some(count)))?)
+    }
+}

@@ -1,0 +1,131 @@
+//! The next keys in the order that they have without their vnodes: one seek in each vnode of each source, and only the best keys are kept.
+
+use crate::block::Block;
+use crate::get::load;
+use crate::levels::FilePart;
+use crate::store::Snapshot;
+use eddyline_types::{Epoch, Result, TableId, TableKeyCodec, VNode};
+use std::collections::BTreeMap;
+use std::ops::{Bound, Range};
+
+const VNODE_BYTES: usize = size_of::<VNode>();
+
+/// A range of keys in each of some vnodes. Its bounds are keys without a vnode.
+#[derive(Clone, Debug)]
+pub struct KeyWindow {
+    /// Where the keys may be.
+    pub vnodes: Range<VNode>,
+    /// Included.
+    pub start: Vec<u8>,
+    /// Excluded.
+    pub end: Option<Vec<u8>>,
+    /// From the end down.
+    pub is_reversed: bool,
+}
+
+struct Selection<'w> {
+    window: &'w KeyWindow,
+    count: usize,
+    /// The best keys so far, with their vnodes.
+    best: BTreeMap<Vec<u8>, VNode>,
+    /// The window in the vnode that is being searched.
+    low: Bound<Vec<u8>>,
+    high: Bound<Vec<u8>>,
+}
+
+/// See [`Snapshot::next_keys`].
+pub(crate) async fn next_keys(snapshot: &Snapshot, table: TableId, epoch: Epoch, window: &KeyWindow, count: usize) -> Result<Vec<Vec<u8>>> {
+    snapshot.check(table, epoch)?;
+    let mut selection = Selection { window, count, best: BTreeMap::new(), low: Bound::Unbounded, high: Bound::Unbounded };
+    // The oldest files are the largest: what they give keeps most of the other keys out.
+    for part in snapshot.levels().table(table).iter().flat_map(|files| files.chains.iter().rev().flatten()) {
+        selection.search_file(table, part).await?;
+    }
+    for block in snapshot.buffer(table).iter().flat_map(|buffer| buffer.newest_first(epoch)).filter(|block| block.len() > 0) {
+        for vnode in selection.vnodes(block.key(0), block.key(block.len() - 1)) {
+            selection.enter(vnode);
+            selection.search(block, vnode);
+        }
+    }
+    let mut keys: Vec<Vec<u8>> = selection.best.into_iter().map(|(key, vnode)| [&vnode.to_be_bytes()[..], &key].concat()).collect();
+    if window.is_reversed {
+        keys.reverse();
+    }
+    Ok(keys)
+}
+
+impl Selection<'_> {
+    /// Those of the window between two table keys.
+    fn vnodes(&self, first: &[u8], last: &[u8]) -> Range<VNode> {
+        let (own, vnode) = (&self.window.vnodes, TableKeyCodec::vnode_of_key);
+        vnode(first).unwrap_or(0).max(own.start)..vnode(last).map_or(own.end, |last| own.end.min(last + 1))
+    }
+
+    fn enter(&mut self, vnode: VNode) {
+        let set = |bound: &mut Bound<Vec<u8>>, vnode: VNode, key: &[u8]| {
+            let (Bound::Included(mut bytes) | Bound::Excluded(mut bytes)) = std::mem::replace(bound, Bound::Unbounded) else {
+                return [&vnode.to_be_bytes()[..], key].concat();
+            };
+            bytes.clear();
+            bytes.extend(vnode.to_be_bytes().iter().chain(key));
+            bytes
+        };
+        self.low = Bound::Included(set(&mut self.low, vnode, &self.window.start));
+        let end = self.window.end.as_deref();
+        self.high = Bound::Excluded(set(&mut self.high, vnode + VNode::from(end.is_none()), end.unwrap_or_default()));
+    }
+
+    fn is_better(&self, key: &[u8]) -> bool {
+        let worst = if self.window.is_reversed { self.best.first_key_value() } else { self.best.last_key_value() };
+        self.best.len() < self.count
+            || worst.is_some_and(|(worst, _)| if self.window.is_reversed { key > worst.as_slice() } else { key < worst.as_slice() })
+    }
+
+    /// Takes a block's keys in the vnode that was entered. `false`: the next block has no better one.
+    fn search(&mut self, block: &Block, vnode: VNode) -> bool {
+        let mut rows = block.range(&self.low, &self.high);
+        while let Some(row) = if self.window.is_reversed { rows.next_back() } else { rows.next() } {
+            let key = &block.key(row)[VNODE_BYTES..];
+            if !self.is_better(key) {
+                return false;
+            }
+            self.best.insert(key.to_vec(), vnode);
+            if self.best.len() > self.count {
+                let _worst = if self.window.is_reversed { self.best.pop_first() } else { self.best.pop_last() };
+            }
+        }
+        true
+    }
+
+    async fn search_file(&mut self, table: TableId, part: &FilePart) -> Result<()> {
+        let vnodes = self.vnodes(&part.table().first_key, &part.table().last_key);
+        let Some(section) = (if vnodes.is_empty() { None } else { part.file.section(table).await? }) else { return Ok(()) };
+        let mut open: Vec<(VNode, Range<usize>)> = Vec::with_capacity(vnodes.len());
+        for vnode in vnodes {
+            self.enter(vnode);
+            open.push((vnode, section.blocks_in(&self.low, &self.high)));
+        }
+        // Each round reads the next block of every vnode that may have a better key, all at once.
+        loop {
+            let is_reversed = self.window.is_reversed;
+            let next = open
+                .into_iter()
+                .filter_map(|(vnode, mut blocks)| Some((vnode, if is_reversed { blocks.next_back() } else { blocks.next() }?, blocks)));
+            let next: Vec<(VNode, usize, Range<usize>)> = next.collect();
+            let mut numbers: Vec<usize> = next.iter().map(|(_, number, _)| *number).collect();
+            numbers.sort_unstable();
+            numbers.dedup();
+            if numbers.is_empty() {
+                return Ok(());
+            }
+            let blocks = load(table, &part.file, &section, &numbers).await?;
+            open = Vec::new();
+            for (vnode, number, rest) in next {
+                self.enter(vnode);
+                if self.search(&blocks[numbers.partition_point(|known| *known < number)], vnode) {
+                    open.push((vnode, rest));
+                }
+            }
+        }
+    }
+}
