@@ -284,6 +284,7 @@ impl Hub {
             turn_started: 0,
             away_nanos: 0,
             forsaken: forsaken.clone(),
+            memory: self.memory.clone(),
         };
         let (inbox, messages) = mpsc::unbounded_channel();
         let edges = plan.edges.get(&fragment.id).cloned().unwrap_or_default();
@@ -425,6 +426,7 @@ fn ports(head: &Head) -> Vec<(EdgeId, usize)> {
         Head::Backfill { edge, .. } => vec![(*edge, 0)],
         Head::DynamicFilter(filter) => filter.edges().iter().copied().zip(0..).collect(),
         Head::Capture(capture) => capture.edges.iter().copied().zip(0..).collect(),
+        Head::IndexJoin(join) => join.edges.into_iter().zip(0..).collect(),
         Head::TemporalJoin(join) => join.edges.into_iter().zip(0..).collect(),
     }
 }

@@ -6,6 +6,7 @@
 
 use crate::dispatch::Outputs;
 use crate::figures::{OperatorFigures, ShardFigures, add};
+use crate::memory::StateMemory;
 use crate::records::ErrorLog;
 use crate::state::StateReader;
 use eddyline_env::clock;
@@ -77,6 +78,8 @@ pub struct Surroundings {
     pub away_nanos: u64,
     /// The job was dropped or has failed: nobody wants its results any more, only barriers have to pass.
     pub forsaken: Arc<AtomicBool>,
+    /// Of the node.
+    pub memory: Arc<StateMemory>,
 }
 
 impl Surroundings {
@@ -335,6 +338,7 @@ impl Chain {
         call: impl FnOnce(&mut dyn Operator, &mut OpContext) -> Result<T>,
     ) -> Result<T, Failure> {
         let slot = &mut self.levels[level];
+        slot.cx.exceeded_memory_limit = around.memory.exceeded();
         let start = clock::monotonic_nanos();
         let result = catch_unwind(AssertUnwindSafe(|| call(slot.operator.as_mut(), &mut slot.cx)));
         add(&slot.figures.busy_nanos, clock::monotonic_nanos() - start);

@@ -13,6 +13,8 @@ const LEFT: f64 = 0.75;
 pub struct StateMemory {
     limit: AtomicU64,
     held: AtomicU64,
+    /// The limit of the whole process while it holds more, or 0.
+    exceeded: AtomicU64,
 }
 
 /// One shard's part.
@@ -24,7 +26,7 @@ pub struct Share {
 impl StateMemory {
     /// Memory of at most about `limit` bytes.
     pub fn new(limit: u64) -> Arc<Self> {
-        Arc::new(StateMemory { limit: AtomicU64::new(limit), held: AtomicU64::new(0) })
+        Arc::new(StateMemory { limit: AtomicU64::new(limit), held: AtomicU64::new(0), exceeded: AtomicU64::new(0) })
     }
 
     /// What all shards may hold together.
@@ -35,6 +37,16 @@ impl StateMemory {
     /// Changes it; shards that hold too much then give it back at their next checkpoints.
     pub fn set_limit(&self, bytes: u64) {
         self.limit.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Says which limit the whole process is past, if any.
+    pub fn set_exceeded(&self, limit: Option<u64>) {
+        self.exceeded.store(limit.unwrap_or(0), Ordering::Relaxed);
+    }
+
+    /// See [`StateMemory::set_exceeded`].
+    pub fn exceeded(&self) -> Option<u64> {
+        Some(self.exceeded.load(Ordering::Relaxed)).filter(|limit| *limit > 0)
     }
 
     /// What all shards hold.

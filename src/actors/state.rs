@@ -9,7 +9,7 @@ use eddyline_env::{clock, spawn};
 use eddyline_operators::{StateRequest, StateRows};
 use eddyline_protocol::TableDesc;
 use eddyline_store::{ScanOptions, Store};
-use eddyline_types::key::KeyRange;
+use eddyline_types::key::{KeyRange, prefix_range};
 use eddyline_types::{Epoch, Error, Result, TableId, VNode};
 use futures::stream::{BoxStream, StreamExt};
 use std::collections::BTreeMap;
@@ -20,6 +20,8 @@ use std::sync::Arc;
 const SCAN_AHEAD: usize = 4;
 /// Keys of one read: the blocks that they are in are in memory together.
 const KEYS_PER_READ: usize = 1 << 11;
+/// Prefixes with more rows than fill these blocks are streamed.
+const BLOCKS_PER_READ: usize = 1 << 10;
 /// A page of wide rows ends early.
 const PAGE_BYTES: usize = 16 << 20;
 
@@ -162,10 +164,18 @@ impl StateReader {
         }
         let (snapshot, epoch) = (self.store.snapshot(), self.last_barrier);
         let reads = futures::stream::iter(parts(&prefixes)).then(move |part| {
-            let snapshot = snapshot.clone();
-            async move { snapshot.get_prefixes(table, epoch, &part).await }
+            let (snapshot, count) = (snapshot.clone(), part.len());
+            async move {
+                if let Some(rows) = snapshot.get_prefixes(table, epoch, &part, BLOCKS_PER_READ).await.transpose() {
+                    return futures::stream::iter([rows]).boxed();
+                }
+                let scan = move |at: usize| {
+                    snapshot.scan(table, epoch, ScanOptions { range: prefix_range(part.value(at).to_vec()), ..ScanOptions::default() })
+                };
+                futures::stream::iter(0..count).flat_map(scan).boxed()
+            }
         });
-        let rows = self.ahead("state-prefixes", reads.boxed());
+        let rows = self.ahead("state-prefixes", reads.flatten().boxed());
         Ok(rows.map(move |batch| batch.map(|rows| StateRows { table, rows, keys: None, last: false })).chain(end).boxed())
     }
 

@@ -94,7 +94,7 @@ fn key(id: u64) -> [u8; KEY_BYTES] {
 
 impl Bench {
     async fn open(url: &str) -> Result<Self> {
-        let version = Arc::new(Version::default());
+        let version = Arc::new(Version::newest_format());
         let store = Store::open(Objects::open(url)?, StoreConfig::default(), version.clone()).await?;
         let schema = Arc::new(Schema::new(vec![Field::new("value", DataType::Binary, false)]));
         store.register(&TableDesc { id: TABLE, job: JobId(1), name: "kv".into(), schema, key: vec![], distribution: 0 });

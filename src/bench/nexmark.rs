@@ -33,7 +33,7 @@ const QUERIES: &[Query] = &[
     ("q2", &["bid"], include_str!("../../benches/nexmark/q2.sql")),
     ("q3", &["auction", "person"], include_str!("../../benches/nexmark/q3.sql")),
     ("q4", &["auction", "bid"], include_str!("../../benches/nexmark/q4.sql")),
-    ("q5", &["bid", "bid"], include_str!("../../benches/nexmark/q5.sql")),
+    ("q5", &["bid"], include_str!("../../benches/nexmark/q5.sql")),
     ("q7", &["bid", "bid"], include_str!("../../benches/nexmark/q7.sql")),
     ("q8", &["person", "auction"], include_str!("../../benches/nexmark/q8.sql")),
     ("q9", &["auction", "bid"], include_str!("../../benches/nexmark/q9.sql")),

@@ -9,6 +9,7 @@
 
 pub mod aggregates;
 pub mod assignment;
+pub mod bands;
 pub mod bound;
 pub mod casts;
 pub mod compiled;

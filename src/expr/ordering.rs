@@ -59,7 +59,23 @@ pub(crate) fn sort_keys(values: &ArrayRef) -> Result<BinaryArray> {
 
 /// The sort key, the value, and the length of the key: `min` and `max` of these bytes lead back to a value.
 pub(crate) fn pack(values: &ArrayRef) -> Result<ArrayRef> {
-    let (keys, values) = (sort_keys(values)?, encode(values)?);
+    packed(&sort_keys(values)?, values)
+}
+
+/// As [`pack`], but in the order of other columns, and never NULL. `order` has three entries for each: its values, DESC, and NULLS FIRST.
+pub(crate) fn pack_by(values: &ArrayRef, order: &[ArrayRef]) -> Result<ArrayRef> {
+    let is_set = |flag: &ArrayRef| flag.as_boolean().true_count() > 0;
+    let field = |key: &[ArrayRef]| KeyField {
+        descending: is_set(&key[1]),
+        nulls_first: is_set(&key[2]),
+        ..KeyField::ascending(key[0].data_type().clone())
+    };
+    let columns: Vec<ArrayRef> = order.iter().step_by(3).cloned().collect();
+    packed(&KeyCodec::new(order.chunks(3).map(field).collect())?.encode(&columns, values.len())?, values)
+}
+
+fn packed(keys: &BinaryArray, values: &ArrayRef) -> Result<ArrayRef> {
+    let values = encode(values)?;
     let packed = keys.iter().zip(&values).map(|(key, value)| Some([key?, value?, &(key?.len() as u32).to_be_bytes()].concat()));
     Ok(Arc::new(packed.collect::<BinaryArray>()))
 }

@@ -26,6 +26,7 @@ pub(crate) async fn watch(worker: Worker, store: Store, limit: u64) {
         let resident = resident_bytes();
         if let Some(resident) = resident {
             state.set_limit(next_share(limit, resident, state.limit()));
+            state.set_exceeded(Some(limit).filter(|limit| resident > *limit));
         }
         let parts = [
             ("process", resident.unwrap_or(0)),

@@ -14,6 +14,7 @@ mod reading;
 mod remote;
 mod url;
 
+pub use local::LocalFile;
 pub use url::{install_tls, url_options};
 
 use bytes::Bytes;
@@ -152,6 +153,20 @@ impl Objects {
             }
             _ => try_join_all(ranges.into_iter().map(|range| self.get_cached(name, size_bytes, range, again).boxed())).await,
         }
+    }
+
+    /// Opens an object for [`Objects::get_resident`]. `None`: the store is not local, or too many files are open.
+    pub async fn open_local(&self, name: &str) -> Option<LocalFile> {
+        let directory = self.directory.as_ref().filter(|_| self.faults.is_none() && !simulation::is_on())?;
+        LocalFile::open(directory.path(name)).await
+    }
+
+    /// Reads ranges from the operating system's page cache, on the caller's thread. `None`: the read would block.
+    pub fn get_resident(&self, name: &str, file: &LocalFile, ranges: &[Range<u64>]) -> Result<Option<Vec<Bytes>>> {
+        let Some(read) = ranges.iter().map(|range| file.read_resident(range)).collect::<Option<Vec<Bytes>>>() else { return Ok(None) };
+        let result = self.fail("objects.get", name);
+        observe("get", read.iter().map(|bytes| bytes.len() as u64).sum(), &result);
+        result.map(|()| Some(read))
     }
 
     /// Reads a whole object.

@@ -10,6 +10,38 @@ use std::io::ErrorKind;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+/// Files that the process keeps open, well below the usual limit of 1,024 descriptors.
+static OPEN_FILES: Semaphore = Semaphore::const_new(128);
+
+/// An open object.
+pub struct LocalFile {
+    #[cfg_attr(not(target_os = "linux"), expect(dead_code))]
+    file: File,
+    _permit: SemaphorePermit<'static>,
+}
+
+impl LocalFile {
+    pub(crate) async fn open(path: PathBuf) -> Option<Self> {
+        let permit = OPEN_FILES.try_acquire().ok()?;
+        Some(LocalFile { file: spawn::blocking(move || File::open(path)).await.ok()?.ok()?, _permit: permit })
+    }
+
+    /// After any failure the caller makes a blocking read, which reports the cause.
+    #[cfg(target_os = "linux")]
+    pub(crate) fn read_resident(&self, range: &Range<u64>) -> Option<Bytes> {
+        let mut bytes = vec![0; range.end.saturating_sub(range.start) as usize];
+        let buffers = &mut [std::io::IoSliceMut::new(&mut bytes)];
+        let read = rustix::io::preadv2(&self.file, buffers, range.start, rustix::io::ReadWriteFlags::NOWAIT).ok()?;
+        (read == bytes.len()).then(|| bytes.into())
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    pub(crate) fn read_resident(&self, _: &Range<u64>) -> Option<Bytes> {
+        None
+    }
+}
 
 /// Reads ranges of an object.
 pub(crate) async fn read(path: PathBuf, name: &str, ranges: Vec<Range<u64>>) -> Result<Vec<Bytes>> {

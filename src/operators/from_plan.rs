@@ -1,10 +1,10 @@
 //! From plan to operator: the one place where a task's builder asks for operators.
 
 use super::Operator;
-use super::agg::HashAgg;
+use super::agg::{HashAgg, PartialAgg};
 use super::backfill::{Backfill, BackfillSpec};
 use super::expand::{Expand, Unnest};
-use super::join::HashJoin;
+use super::join::{HashJoin, IndexJoin};
 use super::linear::{Blackhole, Filter, Project, RowId};
 use super::materialize::{Keyed, Multiset, Overwrite, PartialRows};
 use super::ordered::Ordered;
@@ -30,7 +30,7 @@ pub struct ShardSpec<'a> {
     pub shard: ShardId,
     /// How many shards the fragment has; this one owns `vnode::range_of_shard(shard.index, shards)`.
     pub shards: u32,
-    /// For a backfill or a temporal join: the table of the other job that it reads.
+    /// For a backfill, a temporal join or an index join: the table of the other job that it reads.
     pub upstream: Option<&'a TableDesc>,
     /// Rows that a backfill, or any other scan of a table, reads at a time.
     pub backfill_rows: usize,
@@ -63,6 +63,7 @@ pub fn chain_operator(spec: &ShardSpec<'_>, node: &Node, input: &SchemaRef) -> R
         NodeKind::Filter { predicate } => Box::new(Filter::new(predicate, input)?),
         NodeKind::Project { exprs } => Box::new(Project::new(exprs, input, node.schema.clone())?),
         NodeKind::HashAgg(agg) => Box::new(HashAgg::new(agg, input, node.schema.clone(), &|id| spec.table(id))?),
+        NodeKind::PartialAgg(agg) => Box::new(PartialAgg::new(agg, input, &node.schema)?),
         NodeKind::Expand(expand) => Box::new(Expand::new(expand, input, &node.schema)?),
         NodeKind::Unnest(unnest) => Box::new(Unnest::new(unnest, node.schema.clone())),
         NodeKind::GroupAgg(agg) => Box::new(Ordered::groups(agg, input, &node.schema, &|id| spec.table(id))?),
@@ -104,6 +105,7 @@ pub fn head_operator(spec: &ShardSpec<'_>, fragment: &Fragment) -> Result<Option
                 spec.upstream.cloned().ok_or_else(|| Error::internal(format!("the joined table {} is not known", join.table)))?;
             Some(Box::new(TemporalJoin::new(join, upstream, &fragment.head_schema, &|id| spec.table(id))?))
         }
+        Head::IndexJoin(join) => Some(Box::new(IndexJoin::new(join, spec.upstream, &fragment.head_schema, &|id| spec.table(id))?)),
         Head::Capture(node) => Some(Box::new(crate::capture::Capture::new(node, spec.table(node.table)?, spec.table(node.marks)?)?)),
         Head::Recursion(node) => Some(Box::new(recursion(spec, fragment, node)?)),
         Head::Backfill { edge, table, columns, progress, .. } => {

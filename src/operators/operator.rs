@@ -90,6 +90,8 @@ pub struct OpContext {
     pub watermarks: Vec<Watermark>,
     /// Time has changed state or output without any input, so a checkpoint must follow.
     pub is_changed: bool,
+    /// The memory limit in bytes, while the process holds more.
+    pub exceeded_memory_limit: Option<u64>,
 }
 
 /// What happens at the inlet of a shard.

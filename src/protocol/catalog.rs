@@ -619,6 +619,9 @@ pub struct Catalog {
     /// What frontends pass on to their listeners.
     #[serde(deserialize_with = "crate::codec::since::<15, _, _>", serialize_with = "crate::codec::added_in::<15, _, _>")]
     pub notifications: NotificationLog,
+    /// The codec version that all nodes read, which decides what new plans may contain. 0 before version 16.
+    #[serde(deserialize_with = "crate::codec::since::<16, _, _>", serialize_with = "crate::codec::added_in::<16, _, _>")]
+    pub codec: u8,
 }
 
 impl Catalog {

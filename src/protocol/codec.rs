@@ -12,7 +12,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::cell::Cell;
 
 /// The newest version. All from 1 on are read.
-pub const VERSION: u8 = 15;
+pub const VERSION: u8 = 16;
+/// From this version on, SSTs have packed blocks and plans may have partial and shared operators.
+pub const PACKED: u8 = 16;
 /// The oldest that is written: that of the previous release.
 pub const BASELINE: u8 = 10;
 /// Part of every error about an unknown, higher format version.

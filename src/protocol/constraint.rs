@@ -217,6 +217,21 @@ impl Relation {
 /// In a key of [`Catalog::comments`], before a constraint's name; alone for a table's primary key and an index's constraint.
 const CONSTRAINT_MARK: char = '\0';
 
+/// How the name of a retired index begins.
+const RETIRED: &str = "eddy_retired_index_";
+
+impl Relation {
+    /// Whether it is an index that was dropped or rebuilt while joins read it. It serves nothing else, and goes with the last of them.
+    pub fn is_retired(&self) -> bool {
+        self.index.is_some() && self.name.starts_with(RETIRED)
+    }
+
+    /// The name that makes an index a retired one.
+    pub fn retired_name(&self) -> String {
+        format!("{RETIRED}{}", self.id)
+    }
+}
+
 impl Catalog {
     /// The key in [`Catalog::comments`] for a constraint; `None`: the table has none of that name.
     pub fn constraint_comment_key(&self, table: &Relation, name: &str) -> Option<(ObjectId, Option<String>)> {
@@ -231,7 +246,7 @@ impl Catalog {
     /// All indexes of a relation, with expression and partial ones.
     pub fn all_indexes(&self, of: ObjectId) -> impl Iterator<Item = (&Arc<Relation>, &Index)> {
         let own = self.relations.range(of..).filter_map(move |(_, r)| Some((r, r.index.as_ref().filter(|index| index.table == of)?)));
-        own.filter(|(r, _)| self.is_visible(r.id) && !self.staged.contains_key(&r.id))
+        own.filter(|(r, _)| self.is_visible(r.id) && !r.is_retired() && !self.staged.contains_key(&r.id))
     }
 
     /// The unique indexes of a table.

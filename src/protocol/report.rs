@@ -9,7 +9,7 @@ use std::sync::Arc;
 /// One recorded error. `id`, `epoch`, `job` and `operator` are filled in by the shard that writes it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ErrorRecord {
-    /// `decode`, `evaluate`, `source`, `constraint`, [`LATE`], [`FUTURE`].
+    /// `decode`, `evaluate`, `source`, `constraint`, [`LATE`], [`FUTURE`], [`SKEW`].
     pub kind: String,
     /// The expression or column that failed.
     pub expression: Option<String>,
@@ -29,6 +29,8 @@ pub struct ErrorRecord {
 pub const LATE: &str = "late";
 /// The same for a row that is too far ahead of the clock.
 pub const FUTURE: &str = "future";
+/// The kind of a warning about a join key with very many rows or matches.
+pub const SKEW: &str = "skew";
 
 /// Other records that one shard keeps per epoch; more are counted in the metrics and summarised in one record.
 pub const MAX_RECORDS_PER_EPOCH: usize = 1000;

@@ -69,6 +69,9 @@ pub struct Version {
     /// Which files commits may still add.
     #[serde(deserialize_with = "crate::codec::since::<11, _, _>", serialize_with = "crate::codec::added_in::<11, _, _>")]
     pub fence: Fence,
+    /// The codec version that all nodes read, which decides the format of new files. 0 before version 16.
+    #[serde(deserialize_with = "crate::codec::since::<16, _, _>", serialize_with = "crate::codec::added_in::<16, _, _>")]
+    pub codec: u8,
 }
 
 impl SstInfo {
@@ -90,6 +93,11 @@ impl VersionDelta {
 }
 
 impl Version {
+    /// Without files, for a store whose readers all run this release.
+    pub fn newest_format() -> Self {
+        Version { codec: crate::codec::VERSION, ..Version::default() }
+    }
+
     /// For migrations: the rows of a table are in these files from now on, and in no others.
     pub fn replace_rows(&mut self, table: TableId, files: Vec<SstInfo>) {
         self.id += 1;

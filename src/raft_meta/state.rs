@@ -139,6 +139,10 @@ impl MetaState {
             }
             Change::EnableCodec(version) => {
                 self.codec = self.codec.max(*version);
+                if self.codec >= codec::PACKED {
+                    Arc::make_mut(&mut self.catalog).codec = self.codec;
+                    Arc::make_mut(&mut self.version).codec = self.codec;
+                }
                 Ok(Outcome::Done)
             }
             Change::Migrate(new) => {

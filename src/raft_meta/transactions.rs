@@ -92,14 +92,22 @@ impl MetaState {
     }
 
     pub(crate) fn supersede(&mut self, pairs: &[(ObjectId, ObjectId)]) -> Result<Outcome, Refusal> {
-        for (old, _) in pairs {
+        // An index that is rebuilt alone stays for the joins that read it.
+        let is_joined = |old: ObjectId| {
+            self.catalog.relations.get(&old).is_some_and(|r| r.index.is_some()) && self.catalog.dependents(old).next().is_some()
+        };
+        let retires = self.catalog.codec >= eddyline_protocol::codec::PACKED && matches!(pairs, [(old, _)] if is_joined(*old));
+        for (old, _) in pairs.iter().filter(|_| !retires) {
             self.check_readers(self.published(*old)?, |id| pairs.iter().any(|(old, _)| *old == id))?;
         }
         for (old, new) in pairs {
             let catalog = self.change_catalog();
             let staging = catalog.staged.remove(new).ok_or_else(dropped)?;
-            catalog.staged.insert(*old, staging);
             crate::replace::hand_over(catalog, *old, *new);
+            match catalog.relations.get_mut(old).filter(|_| retires).map(Arc::make_mut) {
+                Some(index) => index.name = index.retired_name(),
+                None => drop(catalog.staged.insert(*old, staging)),
+            }
         }
         pairs.iter().try_for_each(|(_, new)| self.check_references(self.published(*new)?)).map(|()| Outcome::Done)
     }

@@ -117,6 +117,12 @@ const SPECS: &[Spec] = &[
     spec("sink_decouple", "default", Kind::Text, "Accepted without effect."),
     reported("standard_conforming_strings", "on", Kind::Choice(&["on"]), "Backslashes in '...' are characters."),
     spec("statement_timeout", "0", Kind::Millis, "A statement that runs longer is cancelled; 0: never."),
+    spec(
+        "streaming_enable_delta_join",
+        "on",
+        Kind::Bool,
+        "Joins in what is created read existing indexes instead of copying their inputs.",
+    ),
     spec("streaming_max_parallelism", "256", Kind::Integer, NO_EFFECT),
     spec("streaming_parallelism", "default", Kind::Text, "Shards of the parallel fragments of what is created; default: --parallelism."),
     spec("streaming_rate_limit", "default", Kind::Text, "Accepted without effect."),

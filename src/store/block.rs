@@ -86,11 +86,11 @@ impl Block {
 
     /// The first row at or after `from` whose key is `>= key` (`> key` if `after`).
     pub(crate) fn seek(&self, from: usize, key: &[u8], after: bool) -> usize {
-        let (mut low, mut high) = (from, self.len());
+        let (mut low, mut high, wanted) = (from, self.len(), key_prefix(key));
         while low < high {
             let middle = low + (high - low) / 2;
-            let found = self.key(middle);
-            if found < key || (after && found == key) {
+            let order = prefix(&self.keys, middle).cmp(&wanted).then_with(|| self.key(middle).cmp(key));
+            if order.is_lt() || (after && order.is_eq()) {
                 low = middle + 1;
             } else {
                 high = middle;
@@ -112,6 +112,25 @@ impl Block {
             Bound::Excluded(key) => self.seek(start, key, false),
         };
         start..end
+    }
+}
+
+/// The first 16 bytes of a key as a number that orders as they do; shorter keys are filled with zeros.
+pub(crate) fn key_prefix(key: &[u8]) -> u128 {
+    let (mut bytes, len) = ([0; 16], key.len().min(16));
+    bytes[..len].copy_from_slice(&key[..len]);
+    u128::from_be_bytes(bytes)
+}
+
+/// [`key_prefix`] of a row, in one load.
+#[inline]
+pub(crate) fn prefix(keys: &BinaryArray, row: usize) -> u128 {
+    let offsets = keys.value_offsets();
+    let (start, len) = (offsets[row] as usize, (offsets[row + 1] - offsets[row]) as usize);
+    match (keys.value_data()[start..].first_chunk(), len) {
+        (Some(bytes), 16..) => u128::from_be_bytes(*bytes),
+        (Some(bytes), 1..) => u128::from_be_bytes(*bytes) & (u128::MAX << (128 - 8 * len)),
+        _ => key_prefix(keys.value(row)),
     }
 }
 

@@ -120,7 +120,7 @@ impl Merge {
     }
 
     async fn run(self, files: &mpsc::Sender<(Bytes, SstInfo)>) -> Result<()> {
-        let mut output = Output { builder: SstBuilder::new(self.sizes.block_bytes)?, sizes: self.sizes, files, table: None };
+        let mut output = Output { builder: SstBuilder::new(self.sizes)?, sizes: self.sizes, files, table: None };
         for (table, chains) in &self.tables {
             self.table(*table, chains, &mut output).await?;
         }
@@ -252,7 +252,7 @@ impl Output<'_> {
     }
 
     async fn next(&mut self) -> Result<()> {
-        let empty = SstBuilder::new(self.sizes.block_bytes)?;
+        let empty = SstBuilder::new(self.sizes)?;
         send(std::mem::replace(&mut self.builder, empty), self.files).await?;
         match &self.table {
             Some((table, schema, prefix)) => self.builder.start_table(*table, schema, *prefix),

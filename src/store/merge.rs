@@ -4,7 +4,7 @@
 //! It compares 16-byte key prefixes held as integers, picks by a tournament tree, and gathers rows columnwise; a stretch of rows that
 //! meets no competitor is passed on as a slice. No allocation per row.
 
-use crate::block::{self, Block, Epochs};
+use crate::block::{self, Block, Epochs, prefix};
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray};
 use arrow::compute::{concat, interleave};
 use eddyline_types::{Epoch, Error, Result};
@@ -449,27 +449,4 @@ enum Gatherer {
 /// Empty keys where nobody asked for them.
 fn no_keys(rows: usize) -> BinaryArray {
     BinaryArray::new(arrow::buffer::OffsetBuffer::new_zeroed(rows), arrow::buffer::Buffer::from([0u8; 0]), None)
-}
-
-/// The first 16 bytes of a key as a number that orders as they do; shorter keys are filled with zeros.
-fn prefix(keys: &BinaryArray, row: usize) -> u128 {
-    let offsets = keys.value_offsets();
-    let (start, end) = (offsets[row] as usize, offsets[row + 1] as usize);
-    let values = keys.value_data();
-    let len = end - start;
-    match values.get(start..start + 16) {
-        Some(bytes) => {
-            let word = u128::from_be_bytes(bytes.try_into().expect("sixteen bytes"));
-            match len {
-                0 => 0,
-                1..16 => word & (u128::MAX << (128 - 8 * len)),
-                _ => word,
-            }
-        }
-        None => {
-            let mut bytes = [0; 16];
-            bytes[..len.min(16)].copy_from_slice(&values[start..start + len.min(16)]);
-            u128::from_be_bytes(bytes)
-        }
-    }
 }

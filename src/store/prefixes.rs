@@ -19,22 +19,33 @@ struct Candidates<'a> {
     blocks: Vec<Arc<Block>>,
     /// Block and row.
     rows: Vec<(usize, usize)>,
+    /// Further blocks that may be read; `None`: there were too many.
+    room: Option<usize>,
 }
 
 /// See [`Snapshot::get_prefixes`].
-pub(crate) async fn prefixes(snapshot: &Snapshot, table: TableId, epoch: Epoch, prefixes: &BinaryArray) -> Result<RecordBatch> {
+pub(crate) async fn prefixes(
+    snapshot: &Snapshot,
+    table: TableId,
+    epoch: Epoch,
+    prefixes: &BinaryArray,
+    max_blocks: usize,
+) -> Result<Option<RecordBatch>> {
     let stored = snapshot.check(table, epoch)?;
-    let mut found = Candidates { prefixes, epoch, blocks: vec![], rows: vec![] };
+    let mut found = Candidates { prefixes, epoch, blocks: vec![], rows: vec![], room: Some(max_blocks) };
     if let Some(buffer) = snapshot.buffer(table) {
         buffer.newest_first(epoch).for_each(|block| found.search(block, 0..prefixes.len()));
     }
     if let Some(files) = snapshot.levels().table(table) {
         for part in files.chains.iter().flatten() {
             found.search_file(table, part, &stored).await?;
+            if found.room.is_none() {
+                return Ok(None);
+            }
         }
     }
     let rows = found.newest();
-    gather(&found.blocks, &rows, &stored, None)
+    gather(&found.blocks, &rows, &stored, None).map(Some)
 }
 
 impl Candidates<'_> {
@@ -69,7 +80,7 @@ impl Candidates<'_> {
         }
         let Some(section) = part.file.section(table).await? else { return Ok(()) };
         check_schema(table, &part.file, &section, stored)?;
-        let (first_keys, last_keys) = (&section.index.first_keys, &section.index.last_keys);
+        let first_keys = &section.index.first_keys;
         let mut wanted: Vec<(usize, Range<usize>)> = vec![];
         for place in from..to {
             let prefix = self.prefixes.value(place);
@@ -79,7 +90,8 @@ impl Candidates<'_> {
             {
                 continue;
             }
-            let mut number = last_keys.partition_point(|last| **last < *prefix);
+            let first = section.first_block_from(prefix);
+            let mut number = first;
             while first_keys.get(number).is_some_and(|first| **first <= *prefix || first.starts_with(prefix)) {
                 match wanted.last_mut() {
                     Some((last, places)) if *last == number => places.end = place + 1,
@@ -87,6 +99,10 @@ impl Candidates<'_> {
                 }
                 number += 1;
             }
+            self.room = self.room.and_then(|room| room.checked_sub((number - first).saturating_sub(1)));
+        }
+        if self.room.is_none() {
+            return Ok(());
         }
         let numbers: Vec<usize> = wanted.iter().map(|(number, _)| *number).collect();
         let blocks = load(table, &part.file, &section, &numbers).await?;

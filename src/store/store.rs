@@ -68,7 +68,7 @@ pub struct StoreConfig {
 impl Default for StoreConfig {
     fn default() -> Self {
         StoreConfig {
-            block_size_bytes: 32 << 10,
+            block_size_bytes: 16 << 10,
             block_cache_bytes: 256 << 20,
             shared_buffer_bytes: 512 << 20,
             file_size_bytes: 64 << 20,
@@ -429,7 +429,8 @@ impl Inner {
     }
 
     pub(crate) fn sizes(&self) -> Sizes {
-        Sizes { block_bytes: self.config.block_size_bytes, file_bytes: self.config.file_size_bytes }
+        let packs = self.levels().version.codec >= eddyline_protocol::codec::PACKED;
+        Sizes { block_bytes: self.config.block_size_bytes, file_bytes: self.config.file_size_bytes, packs }
     }
 
     /// Runs an encoder on the blocking pool and puts its files as they come. Few are in memory at once.
@@ -499,8 +500,15 @@ impl Snapshot {
     }
 
     /// All rows whose table keys start with one of the prefixes, at an epoch, in key order. Prefixes ascend, and none is the beginning of another.
-    pub async fn get_prefixes(&self, table: TableId, epoch: Epoch, prefixes: &BinaryArray) -> Result<RecordBatch> {
-        crate::prefixes::prefixes(self, table, epoch, prefixes).await
+    /// `None`: beyond the first block of each prefix in each file, they fill more than `max_blocks` blocks.
+    pub async fn get_prefixes(
+        &self,
+        table: TableId,
+        epoch: Epoch,
+        prefixes: &BinaryArray,
+        max_blocks: usize,
+    ) -> Result<Option<RecordBatch>> {
+        crate::prefixes::prefixes(self, table, epoch, prefixes, max_blocks).await
     }
 
     /// The first table keys of a window, in its order across vnodes. A key may be that of a deleted row: [`Snapshot::get`] tells.

@@ -34,11 +34,13 @@ impl UploadTable {
     }
 }
 
-/// Sizes of what is written.
+/// Sizes and format of what is written.
 #[derive(Clone, Copy)]
 pub(crate) struct Sizes {
     pub block_bytes: usize,
     pub file_bytes: usize,
+    /// All nodes read format 2.
+    pub packs: bool,
 }
 
 /// Merges and encodes the tables (ascending ids) into files, which go out one by one. Runs on a blocking thread.
@@ -47,7 +49,7 @@ pub(crate) async fn encode(tables: Vec<UploadTable>, epoch: Epoch, sizes: Sizes,
     let mut left: usize = tables.iter().flat_map(|t| &t.blocks).map(|b| b.memory_bytes()).sum();
     // Compressed it is less; the end of a file may be a block late.
     let room = |left: usize| left.min(sizes.file_bytes + sizes.file_bytes / 8);
-    let mut builder = SstBuilder::with_room(sizes.block_bytes, room(left))?;
+    let mut builder = SstBuilder::with_room(sizes, room(left))?;
     for table in tables {
         let Some(schema) = table.blocks.iter().find(|b| b.len() > 0).map(|b| b.rows.schema()) else { continue };
         builder.start_table(table.table, &schema, table.prefix)?;
@@ -63,7 +65,7 @@ pub(crate) async fn encode(tables: Vec<UploadTable>, epoch: Epoch, sizes: Sizes,
                     builder.add(block)?;
                     if builder.size() >= sizes.file_bytes {
                         left = left.saturating_sub(builder.size());
-                        send(std::mem::replace(&mut builder, SstBuilder::with_room(sizes.block_bytes, room(left))?), &files).await?;
+                        send(std::mem::replace(&mut builder, SstBuilder::with_room(sizes, room(left))?), &files).await?;
                         builder.start_table(table.table, &schema, table.prefix)?;
                     }
                 }

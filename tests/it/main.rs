@@ -68,6 +68,7 @@ mod silence;
 mod simulation;
 mod sinks;
 mod slt;
+mod speed;
 mod tls;
 mod tokens;
 mod transactions;

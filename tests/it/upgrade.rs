@@ -119,6 +119,12 @@ async fn constraints_and_databases_are_stored_and_an_open_transaction_is_not() {
 }
 
 #[tokio::test]
+async fn packed_blocks_index_joins_and_shared_values_are_stored() {
+    let dir = copy_of("sharing/codec-16");
+    check(&Server::start(dir.path()), "sharing", "codec-16").await;
+}
+
+#[tokio::test]
 async fn the_backups_of_every_release_restore() {
     for release in ["b363a0d-backup", "codec-11"] {
         let dir = tempfile::tempdir().expect("a folder");

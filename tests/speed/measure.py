@@ -1,5 +1,7 @@
-"""Measurements for `docs/benchmarks.md`. From `tests`: TESTED_PROGRAM=... python -m speed.measure serving | changes [name ...]."""
+"""Measurements for `docs/benchmarks.md`. From `tests`: TESTED_PROGRAM=... python -m speed.measure serving | changes | nexmark | shared | large [name ...]."""
 
+import json
+import os
 import re
 import statistics
 import subprocess
@@ -27,11 +29,26 @@ CONSTRUCTS = {
     "distinct": "SELECT g, count(DISTINCT v) FROM {t} GROUP BY g",
     "max": "SELECT g, max(v) FROM {t} GROUP BY g",
     "percentile": "SELECT g, percentile_cont(0.5) WITHIN GROUP (ORDER BY v) FROM {t} GROUP BY g",
+    "mode": "SELECT g, mode() WITHIN GROUP (ORDER BY v) FROM {t} GROUP BY g",
+    "max_by": "SELECT g, max_by(id, v) FROM {t} GROUP BY g",
+    "float statistics": "SELECT g, stddev(v::float8), corr(v, id) FROM {t} GROUP BY g",
+    "ROLLUP": "SELECT g, sum(v) FROM {t} GROUP BY ROLLUP (g)",
     "top-N": "SELECT id, v FROM {t} ORDER BY v DESC, id LIMIT 10",
     "ROWS": "SELECT id, avg(v) OVER (PARTITION BY g ORDER BY id ROWS 10 PRECEDING) FROM {t}",
     "RANGE": "SELECT id, avg(v) OVER (PARTITION BY g ORDER BY id RANGE 100 PRECEDING) FROM {t}",
+    "running max": "SELECT id, max(v) OVER (PARTITION BY g ORDER BY id) FROM {t}",
+    "ranks": "SELECT id, v, row_number() OVER w, dense_rank() OVER w AS d FROM {t} WINDOW w AS (PARTITION BY g ORDER BY id)",
+    "partition max": "SELECT id, max(v) OVER (PARTITION BY g) FROM {t}",
     "join": "SELECT a.id, b.v FROM {t} a JOIN {t} b ON b.id = a.v",
+    "band join": "SELECT a.id, b.id AS b FROM {t} a JOIN {t} b ON b.v BETWEEN a.v AND a.v + 1",
+    "NOT EXISTS": "SELECT id FROM {t} a WHERE NOT EXISTS (SELECT 1 FROM {t} b WHERE b.v = a.id)",
+    "dynamic filter": "SELECT id FROM {t} WHERE v > (SELECT avg(v) FROM {t})",
+    "ASOF join": "SELECT a.id, b.id AS b FROM {t} a ASOF JOIN {t} b ON a.g = b.g AND a.v > b.v",
+    "temporal join": "SELECT a.id, b.v FROM {t} a JOIN {t} FOR SYSTEM_TIME AS OF PROCTIME() b ON b.id = a.v",
+    "recursion": "WITH RECURSIVE r AS (SELECT id, v FROM {t} WHERE g = 0 UNION SELECT b.id, b.v FROM r JOIN {t} b ON b.id = r.v + 1 AND b.g = 1) SELECT * FROM r",
+    "bit_or": "SELECT g, bit_or(v) FROM {t} GROUP BY g",
 }
+NEXMARK = ["q4", "q5", "q7", "q9", "q15", "q17", "q18", "q19", "q20"]
 
 
 def rate(postgres, url, script, clients):
@@ -85,10 +102,55 @@ def changes(server, names):
         print(f"| {name} | {costs[0]:.1f} | {costs[1]:.1f} | {costs[1] / costs[0]:.1f} |", flush=True)
 
 
+def nexmark(_server, names):
+    """10 M events with 1 s checkpoints, beside DBSP's implementation of the same queries. NEXMARK_DATA holds the events in both programs' formats."""
+    data = os.environ["NEXMARK_DATA"]
+    for query in names or NEXMARK:
+        ours = [os.environ["TESTED_PROGRAM"], "bench", "nexmark", "--queries", query, "--events", "10000000", "--input", data, "--checkpoint-interval", "1s", "--json"]
+        theirs = [os.environ["NEXMARK_DBSP"], f"{data}/events.bin", query, "2", "40000", "1"]
+        ours, theirs = (json.loads(subprocess.run(command, capture_output=True, text=True, check=True).stdout.splitlines()[-1]) for command in (ours, theirs))
+        cpu, memory = (ours["cpu_seconds"], theirs["cpu_secs"]), (ours["peak_rss_bytes"] >> 20, theirs["peak_rss_mb"])
+        print(f"| {query} | {cpu[0]:.1f} | {cpu[1]:.1f} | {cpu[1] / cpu[0]:.1f} | {memory[0]} | {memory[1]:.0f} |", flush=True)
+
+
+def shared(server, _names):
+    """One and ten views over a join of 1 M orders and 100,000 customers: stored rows, the shared index included, and MB of join state in memory."""
+    server.run("CREATE TABLE customers (id INT PRIMARY KEY, region INT, name TEXT)", "CREATE TABLE orders (id INT PRIMARY KEY, customer INT, amount INT)")
+    server.run("INSERT INTO customers SELECT n, n % 20, md5(n::text) FROM generate_series(1, 100000) n")
+    server.run("INSERT INTO orders SELECT n, 1 + n * 31 % 100000, n % 977 FROM generate_series(1, 1000000) n", "CREATE INDEX ON orders (customer)")
+    for setting in ("on", "off"):
+        server.run(f"SET streaming_enable_delta_join = {setting}")
+        sizes = []
+        for view in range(10):
+            server.run(f"CREATE MATERIALIZED VIEW v{view} AS SELECT region, sum(amount + {view}) FROM orders JOIN customers c ON c.id = customer GROUP BY 1")
+            if view in (0, 9):
+                server.run("FLUSH")
+                settle(server)
+                own = "name LIKE 'v%join%'" + (" OR name LIKE 'v%progress%' OR name LIKE '%idx%'" if setting == "on" else "")
+                sizes += [server.rows(f"SELECT sum(rows_in_files) FROM eddy_catalog.state_tables WHERE {own}")[0][0]]
+                sizes += [server.rows("SELECT sum(state_bytes) FROM eddy_catalog.operators WHERE operator LIKE '%Join%'")[0][0]]
+        print(f"| {setting} | {' | '.join(f'{int(size) / 10**6:.1f}' for size in sizes)} |", flush=True)
+        server.run(*(f"DROP MATERIALIZED VIEW v{view}" for view in range(10)))
+
+
+def large(server, names):
+    """A one-to-one join of 20 M rows a side, or of so many millions, under a limit of 1 GiB."""
+    server.kill()
+    server.start(EDDYLINE_MEMORY_LIMIT="1GiB")
+    rows = int(names[0] if names else 20) * 1_000_000
+    server.run(*(f"CREATE TABLE {table} (k BIGINT, v BIGINT) APPEND ONLY" for table in "ab"), "CREATE MATERIALIZED VIEW v AS SELECT count(*), sum(a.v + b.v) FROM a JOIN b USING (k)")
+    start, cpu = time.monotonic(), cpu_seconds(server)
+    for first in range(0, rows, 500_000):
+        server.run(*(f"INSERT INTO {table} SELECT n::bigint * 7919 % {rows}, n FROM generate_series({first}, {first + 499_999}) n" for table in "ab"))
+    server.run("FLUSH")
+    assert server.rows("SELECT * FROM v") == [(str(rows), str(rows * (rows - 1)))]
+    print(f"| {rows:,} | {time.monotonic() - start:.0f} | {cpu_seconds(server) - cpu:.0f} | {server.resident_peak() >> 20} |")
+
+
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as folder:
         measured = Eddyline(Path(folder) / "server")
         try:
-            {"serving": serving, "changes": changes}[sys.argv[1]](measured, sys.argv[2:])
+            {function.__name__: function for function in (serving, changes, nexmark, shared, large)}[sys.argv[1]](measured, sys.argv[2:])
         finally:
             measured.kill()

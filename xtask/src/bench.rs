@@ -22,7 +22,32 @@ pub(crate) fn run(binary: &Path) -> Result<()> {
     println!("{}, {} cores", output(Command::new(binary).arg("--version"))?.trim(), std::thread::available_parallelism()?);
     nexmark(binary)?;
     latency(binary)?;
-    store(binary)
+    store(binary)?;
+    beside_peers(binary)
+}
+
+/// The measurements of `tests/speed`, with the Python packages that `cargo xtask test` installs.
+fn beside_peers(binary: &Path) -> Result<()> {
+    let python = binary.ancestors().nth(2).context("the binary lies in the target directory")?.join("tmp/producers/bin/python");
+    anyhow::ensure!(python.exists(), "the other benchmarks need the Python packages that `cargo xtask test` installs");
+    let tables = [
+        ("serving", "Query | Clients | Eddyline | PostgreSQL | Ratio"),
+        ("changes", "Construct | ms at 100,000 rows | ms at 1 M | Ratio"),
+        ("shared", "Index shared | M rows stored, one view | MB in memory | M rows stored, ten views | MB in memory"),
+        ("large", "Rows per side | Seconds | CPU-seconds | Peak RSS, MiB"),
+        ("nexmark", "Query | CPU-seconds | DBSP | Ratio | Peak RSS, MiB | DBSP"),
+    ];
+    for (name, columns) in tables {
+        if name == "nexmark" && std::env::var_os("NEXMARK_DBSP").is_none() {
+            println!("\nSet NEXMARK_DBSP and NEXMARK_DATA to compare with DBSP: see docs/benchmarks.md.");
+            continue;
+        }
+        println!("\n| {columns} |\n|---|{}", "--:|".repeat(columns.matches('|').count()));
+        let mut command = Command::new(&python);
+        command.args(["-B", "-m", "speed.measure", name]).env("TESTED_PROGRAM", binary).current_dir(crate::root().join("tests"));
+        print!("{}", output(&mut command)?);
+    }
+    Ok(())
 }
 
 fn nexmark(binary: &Path) -> Result<()> {

@@ -86,7 +86,7 @@ fn count_and_sum(operator: u32, state: u32, job: JobId, group: usize, append_onl
         fields.extend(call.state_fields(index, Some(&DataType::Int64)).unwrap());
     }
     let desc = table(TableId(state), job, Arc::new(Schema::new(fields)), &[0], 1);
-    let node = AggNode { group: vec![group], calls, append_only, state: desc.id, closes: None };
+    let node = AggNode { group: vec![group], calls, append_only, state: desc.id, closes: None, partial_input: None };
     (Node { id: OperatorId(operator), kind: NodeKind::HashAgg(Box::new(node)), schema: output.clone() }, desc, output)
 }
 

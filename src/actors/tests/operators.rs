@@ -94,6 +94,7 @@ async fn surroundings() -> Surroundings {
     let store = open_store().await;
     job.graph.tables.iter().for_each(|t| store.register(t));
     Surroundings {
+        memory: crate::memory::StateMemory::new(u64::MAX),
         outputs: Outputs::default(),
         reader: StateReader::new(store, tables, 0..256, true, Epoch::ZERO),
         errors: ErrorLog::new(TABLE, 0, job.graph.table(job.graph.errors_table).cloned()),

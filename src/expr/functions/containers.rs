@@ -227,6 +227,7 @@ pub(super) fn all() -> Vec<Overload> {
         new("eddy_truncated", &[AnyArray, Int4], false, Returns::List, truncated),
         new("eddy_sort_key", &[Any], false, Returns::Type(Bytea), |call| Ok(Arc::new(ordering::sort_keys(&call.args[0])?))),
         new("eddy_pack", &[Any], false, Returns::Type(Bytea), |call| ordering::pack(&call.args[0])),
+        new("eddy_pack_by", &[Any], true, Returns::Type(Bytea), |call| ordering::pack_by(&call.args[0], &call.args[1..])),
         new("eddy_unpack", &[Any, Bytea], false, Returns::Like, |call| ordering::unpack(call.args[1].as_binary(), call.result)),
     ]
 }

@@ -643,22 +643,40 @@ fn infinite(time: i64) -> bool {
     matches!(time, i64::MIN | i64::MAX)
 }
 
+/// A moment as text. Rows that follow each other are mostly of one day, so the last result of a template without the time of day is kept.
+fn moment_text(time: i64, zone: Option<Zone>, pattern: &str) -> Result<Option<String>> {
+    thread_local! {
+        static LAST_DAY: std::cell::RefCell<(String, i64, String)> = Default::default();
+    }
+    if infinite(time) || pattern.is_empty() {
+        return Ok(None);
+    }
+    let day = zone.map_or(time, |zone| zone.to_local(time)).div_euclid(DAY);
+    LAST_DAY.with_borrow_mut(|last| {
+        if last.1 == day && last.0 == pattern {
+            return Ok(Some(last.2.clone()));
+        }
+        let items = template(pattern);
+        let text = format(&Fields::of_moment(time, zone), &items)?;
+        let is_of_date = |name: &str| {
+            name.starts_with(['Y', 'D', 'I', 'W', 'Q', 'J', 'C', 'R']) || ["MM", "MON", "Mon", "MONTH", "Month"].contains(&name)
+        };
+        if items.iter().all(|item| !matches!(item, Item::Field { name, .. } if !is_of_date(name))) {
+            *last = (pattern.to_owned(), day, text.clone());
+        }
+        Ok(Some(text))
+    })
+}
+
 pub(super) fn all() -> Vec<Overload> {
     functions! {
-        "to_char"(time: Timestamp, pattern: Text) -> Text {
-            if infinite(time) || pattern.is_empty() { None } else { Some(format(&Fields::of_moment(time, None), &template(pattern))?) }
-        }
-        "to_char"(time: Timestamptz, pattern: Text) -> Text {
-            if infinite(time) || pattern.is_empty() { None } else { Some(format(&Fields::of_moment(time, Some(Zone::UTC)), &template(pattern))?) }
-        }
+        "to_char"(time: Timestamp, pattern: Text) -> Text { moment_text(time, None, pattern)? }
+        "to_char"(time: Timestamptz, pattern: Text) -> Text { moment_text(time, Some(Zone::UTC), pattern)? }
         "to_char"(value: Interval, pattern: Text) -> Text {
             if pattern.is_empty() { None } else { Some(format(&Fields::of_interval(value), &template(pattern))?) }
         }
         "to_timestamp"(text: Text, pattern: Text) -> Timestamptz { read(text, &template(pattern))?.moment(text) }
-        "eddy_to_char"(time: Timestamptz, pattern: Text, zone: Text) -> Text {
-            let zone = Some(Zone::named(zone)?);
-            if infinite(time) || pattern.is_empty() { None } else { Some(format(&Fields::of_moment(time, zone), &template(pattern))?) }
-        }
+        "eddy_to_char"(time: Timestamptz, pattern: Text, zone: Text) -> Text { moment_text(time, Some(Zone::named(zone)?), pattern)? }
         "eddy_to_timestamp"(text: Text, pattern: Text, zone: Text) -> Timestamptz {
             let items = template(pattern);
             let time = read(text, &items)?.moment(text)?;

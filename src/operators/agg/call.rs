@@ -1,209 +1,189 @@
-//! One call of an aggregate: which rows count, where they are folded, what the value is.
+//! The calls of an aggregate: which rows count for each, where its words are in a group's record, and which values it shares with others.
 
-use super::accumulator::{Accumulator, Bytes, Input, Kind};
+use super::functions::{self, Aggregate};
 use super::multiset::ValueSets;
-use super::output;
-use super::value::ValueCodec;
-use crate::state::keys::KeyTable;
-use crate::state::write::StateTable;
-use arrow::array::{Array, ArrayRef, AsArray, Int64Array};
+use super::records::{Input, Records, RecordsMut, add};
+use super::{CALLS, ROWS};
+use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::buffer::BooleanBuffer;
-use arrow::datatypes::{DataType, Int64Type, Schema};
+use arrow::datatypes::{Int64Type, Schema};
 use eddyline_protocol::TableDesc;
-use eddyline_protocol::TableWrite;
 use eddyline_protocol::plan::{AggCall, AggFunction};
 use eddyline_types::{Chunk, Error, Result, TableId};
 
-/// See the module's documentation.
-pub struct Call {
-    function: AggFunction,
-    argument: Option<usize>,
+struct Call {
+    function: Box<dyn Aggregate>,
+    /// Its words in a record.
+    words: std::ops::Range<usize>,
+    arguments: Vec<usize>,
     filter: Option<usize>,
-    output: DataType,
-    accumulator: Accumulator,
-    sets: Option<ValueSets>,
+    /// Which value sets it reads.
+    sets: Option<usize>,
     /// For error records.
-    pub text: String,
+    text: String,
 }
 
-fn is_extreme(function: AggFunction) -> bool {
-    matches!(function, AggFunction::Min | AggFunction::Max)
+/// See the module's documentation.
+pub struct Calls {
+    calls: Vec<Call>,
+    pub sets: Vec<ValueSets>,
+    /// Words of a record.
+    pub stride: usize,
+}
+
+/// The rows that pass a filter and have no NULL in these columns; `None`: all.
+fn select(chunk: &Chunk, filter: Option<usize>, arguments: &[usize]) -> Result<Option<BooleanBuffer>> {
+    let mask =
+        filter.map(|at| chunk.column(at).as_boolean_opt().ok_or_else(|| Error::internal("the filter of an aggregate is not boolean")));
+    let nulls = arguments.iter().chain(&filter).filter_map(|at| chunk.column(*at).logical_nulls()).filter(|nulls| nulls.null_count() > 0);
+    Ok(nulls.map(|nulls| nulls.into_inner()).chain(mask.transpose()?.map(|mask| mask.values().clone())).reduce(|a, b| &a & &b))
 }
 
 impl Call {
-    /// A call whose words start at `at`, which is moved past them.
-    pub fn new(call: &AggCall, input: &Schema, at: &mut usize, tables: &dyn Fn(TableId) -> Result<TableDesc>) -> Result<Self> {
-        let argument = call.argument.map(|c| input.field(c).data_type().clone());
-        let name = call.argument.map_or("*".to_owned(), |c| input.field(c).name().clone());
-        let text = format!("{}({}{name})", format!("{:?}", call.function).to_lowercase(), if call.distinct { "distinct " } else { "" });
-        let refuse = || {
-            Error::unsupported(format!("{text} over {} is not supported", argument.as_ref().map_or("rows".to_owned(), |t| t.to_string())))
-        };
-        call.state_fields(0, argument.as_ref()).ok_or_else(refuse)?;
-        let max = call.function == AggFunction::Max;
-        let kind = match (call.function, &argument) {
-            (AggFunction::Count, None) if call.filter.is_none() && !call.distinct => Kind::Rows,
-            (AggFunction::Count, _) => Kind::Count,
-            (AggFunction::Sum | AggFunction::Avg, Some(t)) if t.is_integer() => Kind::Integer,
-            (AggFunction::Sum | AggFunction::Avg, Some(DataType::Decimal128(_, scale) | DataType::Decimal256(_, scale))) => {
-                Kind::Decimal(*scale)
+    fn new(call: &AggCall, input: &Schema, at: usize) -> Result<Self> {
+        let argument = call.argument.map(|column| input.field(column));
+        let (distinct, of) = (if call.distinct { "distinct " } else { "" }, argument.map(|field| field.data_type()));
+        let text = format!("{}({distinct}{})", call.function.name(), argument.map_or("*", |field| field.name()));
+        let refuse = || Error::unsupported(format!("{text} over {} is not supported", of.map_or("rows".to_owned(), |of| of.to_string())));
+        let function = functions::of_call(call, of)?.ok_or_else(refuse)?;
+        if call.distinct && call.multiset.is_none() {
+            return Err(Error::internal(format!("{text} has no table for its values")));
+        }
+        let second = if let AggFunction::CoMoment(column) = call.function { Some(column) } else { None };
+        // Only `count(*)` has no words.
+        let words = if function.words() == 0 { ROWS..ROWS } else { at..at + function.words() };
+        Ok(Call { function, words, arguments: call.argument.into_iter().chain(second).collect(), filter: call.filter, sets: None, text })
+    }
+}
+
+impl Calls {
+    /// Calls over chunks of schema `input`; `tables` finds the descriptors of their values.
+    pub fn new(calls: &[AggCall], input: &Schema, is_append_only: bool, tables: &dyn Fn(TableId) -> Result<TableDesc>) -> Result<Self> {
+        let mut all = Calls { calls: Vec::new(), sets: Vec::new(), stride: CALLS };
+        for planned in calls {
+            let mut call = Call::new(planned, input, all.stride)?;
+            all.stride += call.words.len();
+            if let Some(table) = planned.multiset {
+                let argument = planned.argument.ok_or_else(|| Error::internal("count(*) cannot be distinct"))?;
+                let (known, of) = (all.sets.iter().position(|sets| sets.table.desc.id == table), input.field(argument).data_type());
+                call.sets = Some(known.unwrap_or(all.sets.len()));
+                match (known, planned.function.reads_order()) {
+                    (Some(_), _) => {}
+                    (None, true) => all.sets.push(ValueSets::ordered(tables(table)?, argument, of, planned.filter)?),
+                    (None, false) => {
+                        all.sets.push(ValueSets::hashed(tables(table)?, argument, of, AggCall::filters_of(calls, table), is_append_only)?);
+                    }
+                }
             }
-            (AggFunction::Sum | AggFunction::Avg, Some(DataType::Float32 | DataType::Float64)) => Kind::Float,
-            (AggFunction::BoolAnd | AggFunction::BoolOr, Some(DataType::Boolean)) => Kind::Bool,
-            (AggFunction::Min | AggFunction::Max, Some(t)) => {
-                let codec = ValueCodec::new(t.clone())?;
-                if codec.is_fixed() { Kind::Extreme { max, codec } } else { Kind::ExtremeBytes { max, codec, bytes: Bytes::default() } }
+            all.calls.push(call);
+        }
+        Ok(all)
+    }
+
+    /// Folds a chunk into the records `slots`, one for each row.
+    pub fn update(&mut self, words: &mut [u64], slots: &[u32], chunk: &Chunk) -> Result<()> {
+        let (stride, weights) = (self.stride, chunk.weights());
+        Input { slots, select: None, weights }.each(|_, slot, weight| add(&mut words[slot * stride + ROWS], weight));
+        for call in self.calls.iter_mut().filter(|call| call.sets.is_none()) {
+            let select = select(chunk, call.filter, &call.arguments)?;
+            let arguments: Vec<ArrayRef> = call.arguments.iter().map(|at| chunk.column(*at).clone()).collect();
+            let records = RecordsMut { words, stride, at: call.words.start };
+            call.function.update(records, &Input { slots, select: select.as_ref(), weights }, &arguments)?;
+        }
+        for which in 0..self.sets.len() {
+            let ValueSets { argument, filters, .. } = &self.sets[which];
+            let selects = filters.iter().map(|filter| select(chunk, *filter, &[*argument])).collect::<Result<Vec<_>>>()?;
+            let inputs: Vec<Input<'_>> = selects.iter().map(|select| Input { slots, select: select.as_ref(), weights }).collect();
+            self.add_values(words, which, chunk.column(*argument), &inputs, false)?;
+        }
+        Ok(())
+    }
+
+    /// Counts values. Calls with DISTINCT fold in those that appear, and take out those that disappear.
+    fn add_values(&mut self, words: &mut [u64], which: usize, column: &ArrayRef, inputs: &[Input<'_>], is_stored: bool) -> Result<()> {
+        let crossings = self.sets[which].add(column, inputs, is_stored)?;
+        for (filter, crossed) in self.sets[which].filters.iter().zip(&crossings) {
+            let select = BooleanBuffer::collect_bool(crossed.len(), |row| crossed[row] != 0);
+            let input = Input { slots: inputs[0].slots, select: Some(&select), weights: Some(crossed) };
+            for call in self.calls.iter_mut().filter(|call| call.sets == Some(which) && call.filter == *filter) {
+                let records = RecordsMut { words, stride: self.stride, at: call.words.start };
+                call.function.update(records, &input, std::slice::from_ref(column))?;
             }
-            (_, _) => return Err(refuse()),
-        };
-        let sets = match (&call.multiset, &argument) {
-            (Some(table), Some(t)) => Some(ValueSets::new(tables(*table)?, t.clone(), is_extreme(call.function))?),
-            (Some(_), None) => return Err(Error::internal("count(*) cannot be distinct")),
-            (None, _) if call.distinct && matches!(call.function, AggFunction::Count | AggFunction::Sum | AggFunction::Avg) => {
-                return Err(Error::internal(format!("{text} has no table for its values")));
+        }
+        Ok(())
+    }
+
+    /// Restores rows of a table of values: `columns` are the value and its counts.
+    pub fn load_values(&mut self, words: &mut [u64], slots: &[u32], table: TableId, columns: &[ArrayRef]) -> Result<()> {
+        let which = self.sets.iter().position(|sets| sets.table.desc.id == table);
+        let which = which.ok_or_else(|| Error::internal(format!("table {table} is not an aggregate's")))?;
+        let weights = columns[1..].iter().map(|counts| &counts.as_primitive::<Int64Type>().values()[..]);
+        let inputs: Vec<Input<'_>> = weights.map(|weights| Input { slots, select: None, weights: Some(weights) }).collect();
+        self.add_values(words, which, &columns[0], &inputs, true)?;
+        for run in slots.chunk_by(|a, b| a == b) {
+            let (record, values) = (&mut words[run[0] as usize * self.stride..], self.sets[which].in_order(run[0]));
+            for call in self.calls.iter_mut().filter(|call| call.sets == Some(which) && values.is_some()) {
+                call.function.settle(&mut record[call.words.clone()], values)?;
             }
-            (None, _) => None,
-        };
-        let accumulator = Accumulator { at: *at, kind };
-        *at += Accumulator::words(&accumulator.kind);
-        Ok(Call {
-            function: call.function,
-            argument: call.argument,
-            filter: call.filter,
-            output: call.output.clone(),
-            accumulator,
-            sets,
-            text,
-        })
-    }
-
-    /// The table of its values, if it keeps them.
-    pub fn multiset_table(&self) -> Option<TableId> {
-        self.sets.as_ref().map(ValueSets::table)
-    }
-
-    /// The same, with its keys.
-    pub fn values_table(&self) -> Option<&StateTable> {
-        self.sets.as_ref().map(ValueSets::state_table)
-    }
-
-    /// Which rows of a chunk count; `None`: all.
-    fn select(&self, chunk: &Chunk) -> Result<Option<BooleanBuffer>> {
-        let mut select: Option<BooleanBuffer> = None;
-        if let Some(column) = self.filter {
-            let mask = chunk.column(column).as_boolean_opt().ok_or_else(|| Error::internal("the filter of an aggregate is not boolean"))?;
-            select = Some(match mask.nulls() {
-                Some(nulls) => mask.values() & nulls.inner(),
-                None => mask.values().clone(),
-            });
         }
-        if let Some(nulls) = self.argument.and_then(|c| chunk.column(c).nulls()).filter(|n| n.null_count() > 0) {
-            select = Some(match select {
-                Some(select) => &select & nulls.inner(),
-                None => nulls.inner().clone(),
-            });
-        }
-        Ok(select)
+        Ok(())
     }
 
-    /// Folds a chunk into the groups' records.
-    pub fn update(&mut self, words: &mut [u64], stride: usize, slots: &[u32], chunk: &Chunk) -> Result<()> {
-        let select = self.select(chunk)?;
-        let input = Input { slots, select: select.as_ref(), weights: chunk.weights() };
-        let column = self.argument.map(|c| chunk.column(c));
-        match (&self.sets, column) {
-            (Some(_), Some(column)) => self.update_sets(words, stride, &input, column, false),
-            (_, column) => self.accumulator.update(words, stride, &input, column),
+    /// The row count and the state of the calls that keep no values, as columns.
+    pub fn state(&self, words: &[u64]) -> Result<Vec<ArrayRef>> {
+        let mut columns = vec![Records { words, stride: self.stride, at: ROWS }.counts(0)];
+        for call in self.calls.iter().filter(|call| call.sets.is_none()) {
+            columns.extend(call.function.state(Records { words, stride: self.stride, at: call.words.start })?);
         }
+        Ok(columns)
     }
 
-    /// Counts values; for DISTINCT, folds in those whose count became positive and takes out those whose count no longer is.
-    fn update_sets(&mut self, words: &mut [u64], stride: usize, input: &Input<'_>, column: &ArrayRef, load: bool) -> Result<()> {
-        let Some(sets) = &mut self.sets else { return Ok(()) };
-        let values = sets.codec().values(column)?;
-        let mut crossed = vec![0; input.slots.len()];
-        let mut result = Ok(());
-        input.each(|i, slot, weight| match sets.add(slot as u32, values.get(i), weight, load) {
-            Ok((old, new)) => crossed[i] = i64::from(new > 0) - i64::from(old > 0),
-            Err(e) => result = Err(e),
-        });
-        result?;
-        if is_extreme(self.function) {
-            return Ok(());
+    /// Adds the columns of [`Calls::state`] to the records `slots`.
+    pub fn merge(&mut self, words: &mut [u64], slots: &[u32], columns: &[ArrayRef]) -> Result<()> {
+        RecordsMut { words, stride: self.stride, at: ROWS }.add_counts(slots, 0, &columns[0]);
+        let mut taken = 1;
+        for call in self.calls.iter_mut().filter(|call| call.sets.is_none()) {
+            taken += call.function.merge(RecordsMut { words, stride: self.stride, at: call.words.start }, slots, &columns[taken..])?;
         }
-        let distinct = Input { slots: input.slots, select: input.select, weights: Some(&crossed) };
-        self.accumulator.update(words, stride, &distinct, Some(column))
+        Ok(())
     }
 
-    /// Before a group's record is read: looks up the extreme, and drops what rounding left over.
+    /// Completes a group's record before it is read. Only at a barrier, when deltas are complete.
     pub fn settle(&mut self, slot: u32, record: &mut [u64]) -> Result<()> {
-        self.accumulator.settle(record);
-        if let Some(sets) = &self.sets
-            && is_extreme(self.function)
-        {
-            self.accumulator.set_extreme(record, sets.extreme(slot, self.function == AggFunction::Max))?;
+        for call in &mut self.calls {
+            call.function.settle(&mut record[call.words.clone()], call.sets.and_then(|which| self.sets[which].in_order(slot)))?;
         }
         Ok(())
     }
 
-    /// The call's value for each record; see [`output::values`].
-    pub fn values(&self, records: &[u64], stride: usize, rows: usize, overflows: &mut Vec<usize>) -> Result<ArrayRef> {
-        output::values(self.function, &self.accumulator, &self.output, (records, stride), rows, overflows)
+    /// Each call's result for each record, and the positions at which it is out of range.
+    pub fn results(&self, words: &[u64]) -> Result<(Vec<ArrayRef>, Vec<Vec<usize>>)> {
+        let result = |call: &Call| {
+            let mut overflows = Vec::new();
+            Ok((call.function.results(Records { words, stride: self.stride, at: call.words.start }, &mut overflows)?, overflows))
+        };
+        self.calls.iter().map(result).collect()
     }
 
-    /// Whether its words hold nothing.
+    /// Each call in words.
+    pub fn texts(&self) -> impl Iterator<Item = &str> {
+        self.calls.iter().map(|call| call.text.as_str())
+    }
+
+    /// Whether a record holds nothing.
     pub fn is_zero(&self, record: &[u64]) -> bool {
-        self.accumulator.is_zero(record)
+        record[ROWS] == 0 && self.calls.iter().all(|call| call.function.is_zero(&record[call.words.clone()]))
     }
 
-    /// Whether it keeps no values of the group.
-    pub fn has_no_values(&self, slot: u32) -> bool {
-        self.sets.as_ref().is_none_or(|s| s.is_empty(slot))
-    }
-
-    /// State columns of records; none for calls with a multiset.
-    pub fn state(&self, records: &[u64], stride: usize, rows: &[u64], out: &mut Vec<ArrayRef>) -> Result<()> {
-        if self.sets.is_some() { Ok(()) } else { self.accumulator.state(records, stride, rows, out) }
-    }
-
-    /// Adds the state columns that begin with this call's to records; returns how many it took.
-    pub fn load(&mut self, words: &mut [u64], stride: usize, slots: &[u32], columns: &[ArrayRef]) -> Result<usize> {
-        if self.sets.is_some() { Ok(0) } else { self.accumulator.load(words, stride, slots, columns) }
-    }
-
-    /// Restores values: `columns` are the value and the weight.
-    pub fn load_values(&mut self, words: &mut [u64], stride: usize, slots: &[u32], columns: &[ArrayRef]) -> Result<()> {
-        let weights: Int64Array = columns[1].as_primitive::<Int64Type>().clone();
-        let input = Input { slots, select: None, weights: Some(weights.values()) };
-        self.update_sets(words, stride, &input, &columns[0], true)?;
-        if is_extreme(self.function) {
-            for slot in slots {
-                let at = *slot as usize * stride;
-                self.settle(*slot, &mut words[at..at + stride])?;
-            }
+    /// See [`Aggregate::compact`].
+    pub fn compact(&mut self, words: &mut [u64], evicted: bool) {
+        for call in &mut self.calls {
+            call.function.compact(RecordsMut { words, stride: self.stride, at: call.words.start }, evicted);
         }
-        Ok(())
-    }
-
-    /// What changed in its multiset since the last checkpoint.
-    pub fn checkpoint(&mut self, keys: &KeyTable) -> Result<Option<TableWrite>> {
-        self.sets.as_mut().map_or(Ok(None), |s| s.checkpoint(keys))
-    }
-
-    /// Keeps the values of these groups; see [`ValueSets::keep`].
-    pub fn keep(&mut self, kept: &[u32]) {
-        if let Some(sets) = &mut self.sets {
-            sets.keep(kept);
-        }
-    }
-
-    /// See [`Accumulator::compact`].
-    pub fn compact(&mut self, words: &mut [u64], stride: usize, evicted: bool) {
-        self.accumulator.compact(words, stride, evicted);
     }
 
     /// Bytes of memory held besides the records.
     pub fn memory_bytes(&self) -> usize {
-        self.accumulator.memory_bytes() + self.sets.as_ref().map_or(0, ValueSets::memory_bytes)
+        self.calls.iter().map(|call| call.function.memory_bytes()).chain(self.sets.iter().map(ValueSets::memory_bytes)).sum()
     }
 }

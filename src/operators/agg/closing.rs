@@ -133,8 +133,7 @@ impl HashAgg {
         let unknown: BooleanArray = slots.iter().map(|slot| Some(is_unknown(slot))).collect();
         slots.retain(is_unknown);
         let (rows, keys) = (filter_record_batch(&rows, &unknown)?, filter(&keys, &unknown)?.as_binary().clone());
-        let stride = self.keys.stride();
-        Self::add_rows(&mut self.calls, self.keys.words_mut(), stride, &slots, &rows.columns()[width..])?;
+        self.calls.merge(self.keys.words_mut(), &slots, &rows.columns()[width..])?;
         let output = self.finals(&slots, closer.column, cx)?;
         for slot in &slots {
             self.keys.record_mut(*slot)[FLAGS..].fill(0);

@@ -2,9 +2,9 @@
 //!
 //! As a rule a group that comes up and is not there gets a record of what is new, and all such records of an epoch are completed at its barrier by one read
 //! of the table, in key order: everything in them is a sum, or an extreme of append-only input, so old and new add up. What a group's values (DISTINCT,
-//! retractable min and max) come to does not: rows of groups that keep their values wait until these were read.
+//! retractable min and max, percentiles) come to does not: rows of groups that keep their values wait until these were read.
 
-use super::{CHANGED_AT, Call, FLAGS, HashAgg, PERSISTED, USED};
+use super::{CHANGED_AT, FLAGS, HashAgg, PERSISTED, USED};
 use crate::StateRequest;
 use crate::state::recent::Recent;
 use crate::state::write::{StateTable, sorted};
@@ -18,11 +18,11 @@ const FIRST_ROWS: usize = 1 << 16;
 
 impl HashAgg {
     pub(super) fn keeps_values(&self) -> bool {
-        self.calls.iter().any(|c| c.multiset_table().is_some())
+        !self.calls.sets.is_empty()
     }
 
     fn tables(&self) -> impl Iterator<Item = eddyline_types::TableId> {
-        std::iter::once(self.table.desc.id).chain(self.calls.iter().filter_map(Call::multiset_table))
+        std::iter::once(self.table.desc.id).chain(self.calls.sets.iter().map(|sets| sets.table.desc.id))
     }
 
     /// The first rows of every table; all, if there is one group only.
@@ -82,7 +82,7 @@ impl HashAgg {
         };
         let (keys, _) = sorted(&self.table.keys(&columns, unknown.len())?)?;
         let groups = Ok(StateRequest::Get { table: self.table.desc.id, keys });
-        std::iter::once(groups).chain(self.calls.iter().filter_map(Call::values_table).map(prefixes)).collect()
+        std::iter::once(groups).chain(self.calls.sets.iter().map(|sets| prefixes(&sets.table))).collect()
     }
 
     /// Asks for the rows of changed groups that were not read.
@@ -111,9 +111,8 @@ impl HashAgg {
         let slots: Vec<u32> = old.iter().map(|at| self.dirty[*at as usize]).collect();
         slots.iter().for_each(|slot| self.keys.record_mut(*slot)[FLAGS] |= PERSISTED);
         let columns = &rows.columns()[self.group.len()..];
-        Self::add_rows(&mut self.calls, &mut self.old, self.keys.stride(), &old, columns)?;
-        let stride = self.keys.stride();
-        Self::add_rows(&mut self.calls, self.keys.words_mut(), stride, &slots, columns)
+        self.calls.merge(&mut self.old, &old, columns)?;
+        self.calls.merge(self.keys.words_mut(), &slots, columns)
     }
 
     /// Forgets the groups that changed longest ago, until about `bytes` are left.
@@ -134,11 +133,8 @@ impl HashAgg {
 
     pub(super) fn keep(&mut self, kept: &[u32]) {
         self.keys.keep(kept);
-        let stride = self.keys.stride();
-        for call in &mut self.calls {
-            call.keep(kept);
-            call.compact(self.keys.words_mut(), stride, true);
-        }
+        self.calls.sets.iter_mut().for_each(|sets| sets.keep(kept));
+        self.calls.compact(self.keys.words_mut(), true);
         (self.dirty, self.old, self.changed) = Default::default();
     }
 }

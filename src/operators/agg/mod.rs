@@ -1,23 +1,27 @@
 //! Hash aggregate: folds weighted rows into one record per group, and emits -old +new once per changed group and epoch.
 //!
 //! A record is a row of words in a [`KeyTable`]: the key, flags, the row count, then the words of each call's accumulator (reading order:
-//! [`accumulator`], [`multiset`] and [`counts`] for DISTINCT and retractable min/max, [`output`], [`value`]). The first change of a group in an epoch copies its record to
+//! [`records`], [`functions`], [`call`], then [`multiset`] for calls that keep their values). The first change of a group in an epoch copies its record to
 //! `old`; after the barrier, old and new values are computed column by column, a bounded number of groups a step. State rows are written at
 //! checkpoints only, for the groups that changed since the last one.
 //!
-//! Memory may hold a part of the groups only: see [`cold`]. Groups may end with time: see [`closing`].
+//! Memory may hold a part of the groups only: see [`cold`]. Groups may end with time: see [`closing`]. Rows may come summed up: see [`partial`].
 //!
 //! Invariant: at every barrier the sum of all that was emitted is the aggregate of the sum of all input. A group exists while its row count is
 //! positive; the global group (no group columns) always.
 
-mod accumulator;
 mod call;
 mod closing;
 mod cold;
 mod counts;
+mod distinct;
+pub(crate) mod functions;
 mod multiset;
-mod output;
+mod partial;
+mod records;
 mod value;
+
+pub use partial::PartialAgg;
 
 use super::state::keys::KeyTable;
 use super::state::waiting::Waiting;
@@ -25,10 +29,10 @@ use super::state::write::StateTable;
 use super::time::expiry::ExpiryRule;
 use super::{OpContext, Operator, StateRows, Step, row_errors};
 use crate::same::not_distinct;
-use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, BooleanArray, Int64Array, RecordBatch, RecordBatchOptions};
+use arrow::array::{Array, ArrayRef, BinaryArray, BooleanArray, Int64Array, RecordBatch, RecordBatchOptions};
 use arrow::compute::{and, filter};
-use arrow::datatypes::{DataType, Int64Type, Schema, SchemaRef};
-use call::Call;
+use arrow::datatypes::{DataType, Schema, SchemaRef};
+use call::Calls;
 use closing::WindowCloser;
 use eddyline_protocol::plan::AggNode;
 use eddyline_protocol::{Barrier, BarrierKind, TableDesc};
@@ -76,7 +80,9 @@ pub struct HashAgg {
     group: Vec<usize>,
     table: StateTable,
     keys: KeyTable,
-    calls: Vec<Call>,
+    calls: Calls,
+    /// The input is the state rows of a partial aggregate.
+    is_final_phase: bool,
     schema: SchemaRef,
     phase: Phase,
     slots: Vec<u32>,
@@ -105,13 +111,8 @@ impl HashAgg {
     /// An aggregate over chunks of schema `input`; `tables` finds the descriptors of its state.
     pub fn new(node: &AggNode, input: &Schema, output: SchemaRef, tables: &dyn Fn(TableId) -> Result<TableDesc>) -> Result<Self> {
         let types: Vec<DataType> = node.group.iter().map(|c| input.field(*c).data_type().clone()).collect();
-        let mut calls = Vec::new();
-        let mut at = CALLS;
-        for call in &node.calls {
-            let call = Call::new(call, input, &mut at, tables)?;
-            calls.push(call);
-        }
-        let mut keys = KeyTable::new(&types, at - 1)?;
+        let calls = Calls::new(&node.calls, node.partial_input.as_deref().unwrap_or(input), node.append_only, tables)?;
+        let mut keys = KeyTable::new(&types, calls.stride - 1)?;
         if node.group.is_empty() {
             keys.record_mut(0)[FLAGS] = USED;
         }
@@ -120,6 +121,7 @@ impl HashAgg {
             table: StateTable::new(tables(node.state)?)?,
             keys,
             calls,
+            is_final_phase: node.partial_input.is_some(),
             schema: row_errors::nullable(&output),
             phase: Phase::Start,
             slots: Vec::new(),
@@ -168,17 +170,9 @@ impl HashAgg {
         let mut slots = std::mem::take(&mut self.slots);
         self.keys.find_or_insert(&columns, chunk.num_rows(), &mut slots)?;
         self.capture(&slots);
-        let stride = self.keys.stride();
-        let words = self.keys.words_mut();
-        match chunk.weights() {
-            None => slots.iter().for_each(|s| words[*s as usize * stride + ROWS] = words[*s as usize * stride + ROWS].wrapping_add(1)),
-            Some(weights) => slots.iter().zip(weights).for_each(|(s, w)| {
-                let word = &mut words[*s as usize * stride + ROWS];
-                *word = word.wrapping_add(*w as u64);
-            }),
-        }
-        for call in &mut self.calls {
-            call.update(words, stride, &slots, chunk)?;
+        match self.is_final_phase {
+            true => self.calls.merge(self.keys.words_mut(), &slots, &chunk.batch().columns()[self.group.len()..])?,
+            false => self.calls.update(self.keys.words_mut(), &slots, chunk)?,
         }
         self.slots = slots;
         Ok(())
@@ -207,22 +201,14 @@ impl HashAgg {
         for slot in groups {
             let record = self.keys.record_mut(*slot);
             record[FLAGS] &= !DIRTY;
-            for call in &mut self.calls {
-                call.settle(*slot, record)?;
-            }
+            self.calls.settle(*slot, record)?;
         }
         // Old records first, then the new ones: one pass over both for every column.
         let mut records = Vec::with_capacity(2 * n * stride);
         records.extend_from_slice(&self.old[from * stride..to * stride]);
         groups.iter().for_each(|slot| records.extend_from_slice(self.keys.record(*slot)));
         let exists: Vec<bool> = records.chunks_exact(stride).enumerate().map(|(i, r)| self.exists(r, i < n)).collect();
-        let mut overflows = Vec::with_capacity(self.calls.len());
-        let mut columns = Vec::with_capacity(self.calls.len());
-        for call in &self.calls {
-            let mut over = Vec::new();
-            columns.push(call.values(&records, stride, ROWS, &mut over)?);
-            overflows.push(over);
-        }
+        let (columns, overflows) = self.calls.results(&records)?;
         let twice: Vec<u32> = groups.iter().chain(groups).copied().collect();
         let keys = self.keys.key_columns(&twice)?;
         self.record_overflows(&keys, &overflows, &exists, cx)?;
@@ -249,13 +235,13 @@ impl HashAgg {
     /// A sum that does not fit its type is NULL; recorded when it starts.
     fn record_overflows(&self, keys: &[ArrayRef], overflows: &[Vec<usize>], exists: &[bool], cx: &mut OpContext) -> Result<()> {
         let n = exists.len() / 2;
-        for (call, over) in self.calls.iter().zip(overflows).filter(|(_, over)| !over.is_empty()) {
+        for (call, over) in self.calls.texts().zip(overflows).filter(|(_, over)| !over.is_empty()) {
             for row in over.iter().filter(|r| **r >= n && exists[**r]) {
                 if !(exists[row - n] && over.contains(&(row - n))) {
                     let fields = self.schema.fields()[..keys.len()].to_vec();
                     let options = RecordBatchOptions::new().with_row_count(Some(2 * n));
                     let batch = RecordBatch::try_new_with_options(Arc::new(Schema::new(fields)), keys.to_vec(), &options)?;
-                    row_errors::record_overflow(cx, &call.text, &batch, *row);
+                    row_errors::record_overflow(cx, call, &batch, *row);
                 }
             }
         }
@@ -268,56 +254,36 @@ impl HashAgg {
         let mut changed = std::mem::take(&mut self.changed);
         // In the order of memory: reading records at random costs more than the sort.
         changed.sort_unstable();
-        for call in &mut self.calls {
-            cx.writes.extend(call.checkpoint(&self.keys)?);
+        for sets in &mut self.calls.sets {
+            cx.writes.extend(sets.checkpoint(&self.keys)?);
         }
         let (mut written, mut deleted, mut dead) = (Vec::with_capacity(changed.len()), Vec::with_capacity(changed.len()), Vec::new());
         let global = self.is_global();
         for slot in changed {
             let record = self.keys.record_mut(slot);
             let flags = record[FLAGS];
-            let empty = !global && record[ROWS] == 0 && self.calls.iter().all(|c| c.is_zero(record));
+            let empty = !global && self.calls.is_zero(record);
             if !empty || flags & PERSISTED != 0 {
                 written.push(slot);
                 deleted.push(empty);
             }
             record[FLAGS] = flags & (EMITTED | u64::from(u32::MAX) << CHANGED_AT) | USED | if empty { 0 } else { PERSISTED };
-            if empty && self.calls.iter().all(|c| c.has_no_values(slot)) {
+            if empty && self.calls.sets.iter().all(|sets| sets.is_empty(slot)) {
                 dead.push(slot);
             }
         }
         let mut columns = self.keys.key_columns(&written)?;
         let mut records = Vec::with_capacity(written.len() * stride);
         written.iter().for_each(|slot| records.extend_from_slice(self.keys.record(*slot)));
-        let rows: Vec<u64> = records.chunks_exact(stride).map(|r| r[ROWS]).collect();
-        columns.push(Arc::new(Int64Array::from_iter_values(rows.iter().map(|r| *r as i64))));
-        for call in &self.calls {
-            call.state(&records, stride, &rows, &mut columns)?;
-        }
+        columns.extend(self.calls.state(&records)?);
         cx.writes.extend(self.table.write(columns, &deleted)?);
         for slot in dead {
             self.keys.record_mut(slot)[FLAGS] = 0;
             self.keys.remove(slot);
         }
         self.keys.compact(|record| record[FLAGS] & USED != 0);
-        for call in &mut self.calls {
-            call.compact(self.keys.words_mut(), stride, false);
-        }
+        self.calls.compact(self.keys.words_mut(), false);
         self.checkpoints = self.checkpoints.saturating_add(1);
-        Ok(())
-    }
-
-    /// Adds what a table's columns behind the group say to records.
-    fn add_rows(calls: &mut [Call], words: &mut [u64], stride: usize, slots: &[u32], columns: &[ArrayRef]) -> Result<()> {
-        let rows = columns[0].as_primitive::<Int64Type>().values();
-        for (slot, rows) in slots.iter().zip(rows) {
-            let word = &mut words[*slot as usize * stride + ROWS];
-            *word = word.wrapping_add(*rows as u64);
-        }
-        let mut at = 1;
-        for call in calls {
-            at += call.load(words, stride, slots, &columns[at..])?;
-        }
         Ok(())
     }
 
@@ -328,8 +294,7 @@ impl HashAgg {
         self.keys.find_or_insert(&columns[..n], batch.num_rows(), &mut slots)?;
         let emitted = if self.is_global() { EMITTED } else { 0 };
         slots.iter().for_each(|slot| self.keys.record_mut(*slot)[FLAGS] = USED | PERSISTED | emitted);
-        let stride = self.keys.stride();
-        Self::add_rows(&mut self.calls, self.keys.words_mut(), stride, &slots, &columns[n..])
+        self.calls.merge(self.keys.words_mut(), &slots, &columns[n..])
     }
 
     fn load_values(&mut self, rows: &StateRows) -> Result<()> {
@@ -339,10 +304,7 @@ impl HashAgg {
         let stride = self.keys.stride();
         let words = self.keys.words_mut();
         slots.iter().for_each(|s| words[*s as usize * stride + FLAGS] |= USED);
-        for call in self.calls.iter_mut().filter(|c| c.multiset_table() == Some(rows.table)) {
-            call.load_values(words, stride, &slots, &rows.rows.columns()[n..])?;
-        }
-        Ok(())
+        self.calls.load_values(words, &slots, rows.table, &rows.rows.columns()[n..])
     }
 }
 
@@ -472,9 +434,8 @@ impl Operator for HashAgg {
     }
 
     fn memory_bytes(&self) -> usize {
-        let calls: usize = self.calls.iter().map(Call::memory_bytes).sum();
         self.keys.memory_bytes()
-            + calls
+            + self.calls.memory_bytes()
             + self.waiting.memory_bytes()
             + self.old.capacity() * 8
             + (self.dirty.capacity() + self.changed.capacity()) * 4

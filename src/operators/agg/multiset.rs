@@ -1,160 +1,155 @@
-//! The values of a call per group, with signed counts: what DISTINCT and retractable min/max need.
+//! The values of one argument per group, with signed counts, and their state table. All calls that can use the same ones share them.
 //!
-//! min and max keep the values of each group in order, DISTINCT one hash map over all groups. Counts may be negative for a while within an epoch.
-//! Changes since the last checkpoint are remembered with whether the value was in the table.
+//! Retractable `min` and `max` and ordered-set aggregates keep them in order ([`super::counts`]), DISTINCT hashed ([`super::distinct`]).
+//! Counts may be negative for a while within an epoch.
 
 use super::counts::OrderedCounts;
+use super::distinct::DistinctCounts;
+use super::records::Input;
 use super::value::{Value, ValueCodec};
 use crate::state::keys::KeyTable;
 use crate::state::write::StateTable;
 use arrow::array::{ArrayRef, Int64Array};
 use arrow::datatypes::DataType;
-use eddyline_protocol::TableDesc;
-use eddyline_protocol::TableWrite;
-use eddyline_types::{Error, Result};
+use eddyline_protocol::{TableDesc, TableWrite};
+use eddyline_types::Result;
 use hashbrown::HashMap;
 use std::sync::Arc;
 
+/// The values of all groups in order.
+#[derive(Default)]
+struct OrderedGroups {
+    groups: Vec<OrderedCounts>,
+    /// Entries that changed since the last checkpoint, and whether each was in the table.
+    changed: HashMap<(u32, Value), bool, foldhash::fast::RandomState>,
+    bytes: usize,
+}
+
+impl OrderedGroups {
+    fn add(&mut self, group: usize, value: Value, weight: i64, is_stored: bool) -> Result<()> {
+        if weight == 0 {
+            return Ok(());
+        }
+        if self.groups.len() <= group {
+            self.groups.resize_with(group + 1, OrderedCounts::default);
+        }
+        let (old, new) = self.groups[group].add(&value, weight)?;
+        let bytes = OrderedCounts::entry_bytes(&value);
+        self.bytes = self.bytes + usize::from(old == 0) * bytes - usize::from(new == 0) * bytes;
+        if !is_stored {
+            self.changed.entry((group as u32, value)).or_insert(old != 0);
+        }
+        Ok(())
+    }
+}
+
 enum Counts {
-    Ordered(Vec<OrderedCounts>),
-    Hashed { counts: HashMap<(u32, Value), i64, foldhash::fast::RandomState>, per_group: Vec<u32> },
+    Ordered(OrderedGroups),
+    Hashed(DistinctCounts),
 }
 
 /// See the module's documentation.
 pub struct ValueSets {
-    table: StateTable,
+    pub table: StateTable,
+    /// The column of the values.
+    pub argument: usize,
+    /// The FILTER of each count of a value.
+    pub filters: Vec<Option<usize>>,
     codec: ValueCodec,
     counts: Counts,
-    /// Changed entries, and whether each was in the table.
-    changed: HashMap<(u32, Value), bool, foldhash::fast::RandomState>,
 }
 
+static NO_VALUES: OrderedCounts = OrderedCounts::Leaf(Vec::new());
+
 impl ValueSets {
-    /// Empty sets. `ordered`: for min and max.
-    pub fn new(desc: TableDesc, data_type: DataType, ordered: bool) -> Result<Self> {
-        let counts =
-            if ordered { Counts::Ordered(Vec::new()) } else { Counts::Hashed { counts: HashMap::default(), per_group: Vec::new() } };
-        Ok(ValueSets { table: StateTable::new(desc)?, codec: ValueCodec::new(data_type)?, counts, changed: HashMap::default() })
+    /// Empty sets in order, with one count for each value.
+    pub fn ordered(desc: TableDesc, argument: usize, of: &DataType, filter: Option<usize>) -> Result<Self> {
+        let (table, codec) = (StateTable::new(desc)?, ValueCodec::new(of.clone())?);
+        Ok(ValueSets { table, argument, filters: vec![filter], codec, counts: Counts::Ordered(OrderedGroups::default()) })
     }
 
-    /// The table that they are kept in.
-    pub fn table(&self) -> eddyline_types::TableId {
-        self.table.desc.id
+    /// Empty sets for DISTINCT.
+    pub fn hashed(desc: TableDesc, argument: usize, of: &DataType, filters: Vec<Option<usize>>, is_append_only: bool) -> Result<Self> {
+        let counts = Counts::Hashed(DistinctCounts::new(filters.len(), is_append_only));
+        Ok(ValueSets { table: StateTable::new(desc)?, argument, filters, codec: ValueCodec::new(of.clone())?, counts })
     }
 
-    /// The same, with its keys.
-    pub fn state_table(&self) -> &StateTable {
-        &self.table
-    }
-
-    /// Converts the values' column.
-    pub fn codec(&self) -> &ValueCodec {
-        &self.codec
-    }
-
-    /// Adds `weight` to a value's count; returns the counts before and after. `load`: it comes from the table.
-    pub fn add(&mut self, group: u32, value: Value, weight: i64, load: bool) -> Result<(i64, i64)> {
-        let overflow = || Error::internal("weight overflow");
-        if weight == 0 {
-            return Ok((0, 0));
-        }
-        let (old, new) = match &mut self.counts {
-            Counts::Ordered(groups) => {
-                if groups.len() <= group as usize {
-                    groups.resize_with(group as usize + 1, OrderedCounts::default);
-                }
-                groups[group as usize].add(&value, weight)?
+    /// Counts values, with one input for each filter; see [`DistinctCounts::add`]. Sets in order return nothing.
+    pub fn add(&mut self, column: &ArrayRef, inputs: &[Input<'_>], is_stored: bool) -> Result<Vec<Vec<i64>>> {
+        let values = self.codec.values(column)?;
+        match &mut self.counts {
+            Counts::Hashed(counts) => counts.add(&values, inputs, is_stored),
+            Counts::Ordered(ordered) => {
+                let mut result = Ok(Vec::new());
+                inputs[0].each(|row, group, weight| {
+                    if let Err(error) = ordered.add(group, values.get(row), weight, is_stored) {
+                        result = Err(error);
+                    }
+                });
+                result
             }
-            Counts::Hashed { counts, per_group } => {
-                if per_group.len() <= group as usize {
-                    per_group.resize(group as usize + 1, 0);
-                }
-                let key = (group, value.clone());
-                let count = counts.entry(key).or_insert(0);
-                let old = *count;
-                *count = old.checked_add(weight).ok_or_else(overflow)?;
-                let new = *count;
-                per_group[group as usize] += u32::from(old == 0);
-                if new == 0 {
-                    counts.remove(&(group, value.clone()));
-                    per_group[group as usize] -= 1;
-                }
-                (old, new)
-            }
-        };
-        if !load {
-            self.changed.entry((group, value)).or_insert(old != 0);
         }
-        Ok((old, new))
     }
 
-    /// The smallest or largest value of a group whose count is positive.
-    pub fn extreme(&self, group: u32, max: bool) -> Option<&Value> {
-        let Counts::Ordered(groups) = &self.counts else { return None };
-        groups.get(group as usize)?.extreme(max)
+    /// The values of a group, if they are kept in order.
+    pub fn in_order(&self, group: u32) -> Option<&OrderedCounts> {
+        let Counts::Ordered(ordered) = &self.counts else { return None };
+        Some(ordered.groups.get(group as usize).unwrap_or(&NO_VALUES))
     }
 
-    /// Whether the group has no values.
+    /// Whether the group has no values. Only right after a checkpoint.
     pub fn is_empty(&self, group: u32) -> bool {
         match &self.counts {
-            Counts::Ordered(groups) => groups.get(group as usize).is_none_or(OrderedCounts::is_empty),
-            Counts::Hashed { per_group, .. } => per_group.get(group as usize).is_none_or(|n| *n == 0),
-        }
-    }
-
-    fn count(&self, entry: &(u32, Value)) -> i64 {
-        match &self.counts {
-            Counts::Ordered(groups) => groups.get(entry.0 as usize).map_or(0, |g| g.get(&entry.1)),
-            Counts::Hashed { counts, .. } => counts.get(entry).copied().unwrap_or(0),
+            Counts::Ordered(ordered) => ordered.groups.get(group as usize).is_none_or(OrderedCounts::is_empty),
+            Counts::Hashed(counts) => counts.is_empty(group),
         }
     }
 
     /// What changed since the last checkpoint.
     pub fn checkpoint(&mut self, keys: &KeyTable) -> Result<Option<TableWrite>> {
-        let (mut entries, mut counts) = (Vec::new(), Vec::new());
-        for (entry, existed) in std::mem::take(&mut self.changed) {
-            let count = self.count(&entry);
-            if count != 0 || existed {
-                entries.push(entry);
-                counts.push(count);
+        let (mut groups, mut values, mut deleted) = (Vec::new(), Vec::new(), Vec::new());
+        let mut weights = vec![Vec::new(); self.filters.len()];
+        let mut write = |group: u32, value: Value, counts: &[i64]| {
+            groups.push(group);
+            values.push(value);
+            deleted.push(counts.iter().all(|count| *count == 0));
+            weights.iter_mut().zip(counts).for_each(|(column, count)| column.push(*count));
+        };
+        match &mut self.counts {
+            Counts::Hashed(counts) => counts.take_changes(write),
+            Counts::Ordered(ordered) => {
+                for ((group, value), existed) in std::mem::take(&mut ordered.changed) {
+                    let count = ordered.groups[group as usize].get(&value);
+                    if count != 0 || existed {
+                        write(group, value, &[count]);
+                    }
+                }
             }
         }
-        let groups: Vec<u32> = entries.iter().map(|(g, _)| *g).collect();
         let mut columns: Vec<ArrayRef> = keys.key_columns(&groups)?;
-        columns.push(self.codec.column(entries.iter().map(|(_, v)| v))?);
-        let deleted: Vec<bool> = counts.iter().map(|c| *c == 0).collect();
-        columns.push(Arc::new(Int64Array::from(counts)));
+        columns.push(self.codec.column(values.iter())?);
+        columns.extend(weights.into_iter().map(|column| Arc::new(Int64Array::from(column)) as ArrayRef));
         self.table.write(columns, &deleted)
     }
 
     /// Keeps the values of these groups, which get the numbers 0, 1, ... Only when nothing has changed since the last checkpoint.
     pub fn keep(&mut self, kept: &[u32]) {
         match &mut self.counts {
-            Counts::Ordered(groups) => {
-                let take = |slot: &u32| groups.get_mut(*slot as usize).map(std::mem::take).unwrap_or_default();
-                *groups = kept.iter().map(take).collect();
-            }
-            Counts::Hashed { counts, per_group } => {
-                let numbers: HashMap<u32, u32> = kept.iter().copied().zip(0..).collect();
-                let stays = std::mem::take(counts).into_iter().filter_map(|((g, value), n)| Some(((*numbers.get(&g)?, value), n)));
-                let mut all: HashMap<_, _, _> = stays.collect();
-                all.shrink_to_fit();
-                *counts = all;
-                *per_group = kept.iter().map(|slot| per_group.get(*slot as usize).copied().unwrap_or(0)).collect();
+            Counts::Hashed(counts) => counts.keep(kept),
+            Counts::Ordered(ordered) => {
+                let take = |slot: &u32| ordered.groups.get_mut(*slot as usize).map(std::mem::take).unwrap_or_default();
+                let groups: Vec<OrderedCounts> = kept.iter().map(take).collect();
+                let bytes = groups.iter().map(OrderedCounts::memory_bytes).sum();
+                *ordered = OrderedGroups { groups, bytes, changed: HashMap::default() };
             }
         }
-        self.changed = HashMap::default();
     }
 
     /// Bytes of memory held, roughly.
     pub fn memory_bytes(&self) -> usize {
-        let entry = std::mem::size_of::<(u32, Value)>() + 8;
         match &self.counts {
-            Counts::Ordered(groups) => {
-                let lists: usize = groups.iter().map(OrderedCounts::memory_bytes).sum();
-                groups.capacity() * std::mem::size_of::<OrderedCounts>() + lists
-            }
-            Counts::Hashed { counts, per_group } => counts.capacity() * (entry + 1) + per_group.capacity() * 4,
+            Counts::Ordered(ordered) => ordered.groups.capacity() * size_of::<OrderedCounts>() + ordered.bytes,
+            Counts::Hashed(counts) => counts.memory_bytes(),
         }
     }
 }

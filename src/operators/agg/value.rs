@@ -18,6 +18,23 @@ pub enum Value {
     Bytes(Box<[u8]>),
 }
 
+impl Value {
+    /// The value of a column of doubles.
+    pub fn of_double(value: f64) -> Self {
+        Value::Fixed(flip64(if value.is_nan() { f64::NAN } else { value + 0.0 }.to_bits() as i64).into())
+    }
+
+    /// The inverse of [`Value::of_double`].
+    pub fn as_double(&self) -> Option<f64> {
+        if let Value::Fixed(value) = self { Some(f64::from_bits(flip64(*value as i64) as u64)) } else { None }
+    }
+
+    /// Bytes that it holds on the heap.
+    pub fn heap_bytes(&self) -> usize {
+        if let Value::Bytes(bytes) = self { bytes.len() } else { 0 }
+    }
+}
+
 /// Turns columns of one type into [`Value`]s and back.
 pub struct ValueCodec {
     data_type: DataType,

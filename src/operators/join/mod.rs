@@ -3,15 +3,21 @@
 //! For a chunk D of one side against the state S of the other: first D goes into its own side's state, then D x S streams out, a bounded number of pairs a
 //! step; so the output is dA x B + A x dB + dA x dB whatever the order of chunks. One table of keys serves both sides: a chunk's keys
 //! are looked up once, for the insert and for the probe. Reading order: [`side`] (a side's rows), [`pairs`] (candidates and the condition),
-//! [`cold`] (keys that are not in memory).
+//! [`cold`] (keys that are not in memory), [`band`] (ordered state), [`skew`] (hot keys). A join over shared tables is [`index`].
 //!
 //! Outer sides: a row's match count is the sum of the weights of the rows that match it; while it is not positive, the row is output with NULLs, times its
 //! weight. That is a function of the two states alone, so deltas telescope even when weights are negative for a while. Semi, anti and mark joins put out
 //! nothing but such rows of their left side: [`Unpaired`].
 
+mod band;
 mod cold;
+mod index;
 pub(crate) mod pairs;
 mod side;
+mod skew;
+mod streamed;
+
+pub use index::IndexJoin;
 
 use super::state::arena::split_weights;
 use super::state::column::NIL;
@@ -24,11 +30,13 @@ use arrow::array::{ArrayRef, BooleanArray, RecordBatch, RecordBatchOptions, UInt
 use arrow::buffer::{BooleanBuffer, NullBuffer};
 use arrow::compute::take;
 use arrow::datatypes::{DataType, SchemaRef};
+use band::Band;
 use eddyline_protocol::plan::{JoinKind, JoinNode};
 use eddyline_protocol::{Barrier, TableDesc};
 use eddyline_types::{Chunk, Error, Result, TableId};
 use pairs::{Cursor, Pairs, Residual};
 use side::{HEADS, Side};
+use skew::Skew;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -145,6 +153,7 @@ pub struct HashJoin {
     is_part: bool,
     /// Keys that may have no rows.
     vacant: Vec<u32>,
+    skew: Skew,
 }
 
 impl HashJoin {
@@ -164,13 +173,15 @@ impl HashJoin {
         };
         let left_padded = !matches!(node.kind, JoinKind::Inner | JoinKind::Right);
         let right_padded = matches!(node.kind, JoinKind::Right | JoinKind::Full);
-        let sides = [
+        let mut sides = [
             Side::new(&node.left, tables(node.left.state)?, left_padded, 0)?,
             Side::new(&node.right, tables(node.right.state)?, right_padded, 1)?,
         ];
+        let bands = node.residual.as_ref().map(|e| Band::of_condition(e, [&node.left.schema, &node.right.schema])).transpose()?;
+        sides.iter_mut().zip(bands.into_iter().flatten().flatten()).for_each(|(side, band)| side.band = Some(band));
         let residual = node.residual.as_ref().map(|e| Residual::new(e, &node.left.schema, &node.right.schema)).transpose()?;
         Ok(HashJoin {
-            keys: KeyTable::new(&types(&node.left), 1)?,
+            keys: KeyTable::new(&types(&node.left), 2)?,
             sides,
             key_columns: [node.left.keys.clone(), node.right.keys.clone()],
             null_equal: node.null_equal,
@@ -195,6 +206,7 @@ impl HashJoin {
             is_whole: false,
             is_part: false,
             vacant: Vec::new(),
+            skew: Skew::default(),
         })
     }
 
@@ -268,7 +280,11 @@ impl HashJoin {
         }
         let pass = self.passing(port, &pending.chunk, cx)?;
         let out = if outer { self.outer_output(pending, first, pass.as_ref())? } else { self.inner_output(pending, pass.as_ref())? };
-        if out.own.is_empty() { Ok(None) } else { self.assemble(port, &pending.chunk, &out).map(Some) }
+        if out.own.is_empty() {
+            return Ok(None);
+        }
+        self.skew.note_output(out.own.len(), (pending.chunk.batch(), first, &self.key_columns[port]), cx)?;
+        self.assemble(port, &pending.chunk, &out).map(Some)
     }
 
     fn inner_output(&mut self, pending: &Pending, pass: Option<&BooleanBuffer>) -> Result<Output> {
@@ -325,7 +341,7 @@ impl HashJoin {
         Ok(out)
     }
 
-    fn load(&mut self, rows: &StateRows) -> Result<()> {
+    fn load(&mut self, rows: &StateRows, cx: &mut OpContext) -> Result<()> {
         let port = usize::from(rows.table != self.sides[0].table().desc.id);
         let (columns, weights) = split_weights(&rows.rows)?;
         let (mut slots, mut numbers) = (Vec::new(), Vec::new());
@@ -333,7 +349,26 @@ impl HashJoin {
         let weights = if weights.iter().all(|w| *w == 1) { None } else { Some(weights.as_slice()) };
         self.sides[port].insert(&mut self.keys, &columns, weights, &slots, true, &mut numbers)?;
         self.note_loaded(port, &numbers);
-        Ok(())
+        self.note_added(port, &rows.rows.project(&(0..columns.len()).collect::<Vec<_>>())?, &slots, &numbers, cx)
+    }
+
+    /// Follows up on rows that were added to a side: ordered state, and the size of their largest key.
+    fn note_added(&mut self, port: usize, rows: &RecordBatch, slots: &[u32], numbers: &[u32], cx: &mut OpContext) -> Result<()> {
+        self.sides[port].put_in_order(rows.columns(), slots, numbers)?;
+        let side = &self.sides[port];
+        let Some((count, row)) = slots.iter().map(|slot| side.count(self.keys.record(*slot))).zip(0..).max() else { return Ok(()) };
+        self.skew.note_key(count.into(), || side.memory_bytes() / side.rows.live().max(1), (rows, row, &self.key_columns[port]), cx)
+    }
+
+    /// A cursor for probing the other side with these rows.
+    fn cursor(&mut self, port: usize, chunk: &Chunk, slots: &[u32]) -> Result<Cursor> {
+        let mut is_ordered = false;
+        for slot in slots.iter().take(if self.sides[port].band.is_some() { usize::MAX } else { 0 }) {
+            is_ordered |= self.sides[1 - port].note_probe(*slot, self.keys.record(*slot))?;
+        }
+        let Some(band) = self.sides[port].band.as_ref().filter(|_| is_ordered) else { return Ok(Cursor::default()) };
+        let (intervals, is_complete) = band.intervals(chunk.batch().columns(), true)?;
+        Ok(if is_complete { Cursor::new(intervals) } else { Cursor::default() })
     }
 
     /// Match counts of loaded rows: they follow from the two sides.
@@ -356,7 +391,7 @@ impl HashJoin {
             let chunk = Chunk::append_only(batch);
             let mut slots = Vec::new();
             self.keys.find_or_insert(&self.key_arrays(port, chunk.batch().columns()), part.len(), &mut slots)?;
-            let mut cursor = Cursor::default();
+            let mut cursor = self.cursor(port, &chunk, &slots)?;
             while cursor.row < part.len() {
                 self.pairs.collect(&mut cursor, &slots, &self.keys, &self.sides[1 - port], PAIRS, part.len());
                 // Errors of the condition were recorded when the rows were first joined.
@@ -377,11 +412,14 @@ impl HashJoin {
 
 impl HashJoin {
     /// Takes a chunk whose keys are known.
-    fn begin(&mut self, port: usize, chunk: Chunk, slots: Vec<u32>) -> Result<()> {
+    fn begin(&mut self, port: usize, chunk: Chunk, slots: Vec<u32>, cx: &mut OpContext) -> Result<()> {
         self.known.learn(&slots);
         let mut numbers = Vec::new();
         self.sides[port].insert(&mut self.keys, chunk.batch().columns(), chunk.weights(), &slots, false, &mut numbers)?;
-        self.pending = Some(Pending { port, chunk, slots, numbers, cursor: Cursor::default(), partial: 0 });
+        self.note_added(port, chunk.batch(), &slots, &numbers, cx)?;
+        self.skew.note_input(slots.len());
+        let cursor = self.cursor(port, &chunk, &slots)?;
+        self.pending = Some(Pending { port, chunk, slots, numbers, cursor, partial: 0 });
         Ok(())
     }
 
@@ -415,11 +453,11 @@ pub(crate) fn positions(rows: &[u32]) -> UInt32Array {
 }
 
 impl Operator for HashJoin {
-    fn push(&mut self, port: usize, chunk: Chunk, _cx: &mut OpContext) -> Result<()> {
+    fn push(&mut self, port: usize, chunk: Chunk, cx: &mut OpContext) -> Result<()> {
         let chunk = self.split_null_keys(port, chunk)?;
         let slots = self.slots(port, &chunk)?;
         if self.known.has(&slots) {
-            return self.begin(port, chunk, slots);
+            return self.begin(port, chunk, slots, cx);
         }
         self.waiting.push(port, chunk);
         Ok(())
@@ -444,7 +482,7 @@ impl Operator for HashJoin {
                 // Those that came first: what they needed was read.
                 self.count_matches()?;
                 let slots = self.slots(port, &chunk)?;
-                self.begin(port, chunk, slots)?;
+                self.begin(port, chunk, slots, cx)?;
                 continue;
             }
             if self.waiting.is_due() {
@@ -458,13 +496,14 @@ impl Operator for HashJoin {
         }
     }
 
-    fn supply(&mut self, rows: StateRows, _cx: &mut OpContext) -> Result<()> {
+    fn supply(&mut self, rows: StateRows, cx: &mut OpContext) -> Result<()> {
         self.is_part |= self.phase == Phase::Loading && !self.is_whole && !rows.last;
-        self.load(&rows)
+        self.load(&rows, cx)
     }
 
     fn barrier(&mut self, barrier: &Barrier, _cx: &mut OpContext) -> Result<()> {
         self.waiting.close();
+        self.skew.close_epoch();
         if barrier.is_checkpoint() {
             self.phase = Phase::Checkpoint;
         }

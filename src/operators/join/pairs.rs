@@ -1,5 +1,6 @@
 //! Candidate pairs: rows of one side with the rows of the other that have their key, walked in bounded batches, and the residual condition over them.
 
+use super::band::Interval;
 use super::side::Side;
 use crate::state::column::NIL;
 use crate::state::keys::KeyTable;
@@ -12,12 +13,34 @@ use eddyline_types::{Error, Result};
 use std::sync::Arc;
 
 /// Where a walk over rows and their candidates stands.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Debug, Default)]
 pub struct Cursor {
     /// The row being walked.
     pub row: usize,
     /// Its next candidate, once it was begun.
     at: Option<u32>,
+    /// Its remaining candidates, if they come from ordered state.
+    queued: Vec<u32>,
+    /// Of each row; empty unless ordered state is to be used.
+    intervals: Vec<Interval>,
+}
+
+impl Cursor {
+    /// At the first of rows with these intervals.
+    pub fn new(intervals: Vec<Interval>) -> Self {
+        Cursor { intervals, ..Cursor::default() }
+    }
+
+    /// The first row of the chain to walk, after queueing what ordered state gives instead.
+    fn begin(&mut self, slot: u32, keys: &KeyTable, other: &Side) -> u32 {
+        match (self.intervals.get(self.row), &other.band) {
+            (Some(interval), Some(band)) if band.has(slot) => {
+                band.candidates(slot, *interval, &mut self.queued);
+                NIL
+            }
+            _ => other.head(keys.record(slot)),
+        }
+    }
 }
 
 /// A batch of pairs; `own[k]` is the position of the walked row, `other[k]` the number of the candidate.
@@ -36,7 +59,15 @@ impl Pairs {
         self.other.clear();
         let end = slots.len().min(cursor.row + rows);
         while cursor.row < end {
-            let mut at = cursor.at.take().unwrap_or_else(|| other.head(keys.record(slots[cursor.row])));
+            let mut at = cursor.at.take().unwrap_or_else(|| cursor.begin(slots[cursor.row], keys, other));
+            if !cursor.queued.is_empty() {
+                self.other.extend(cursor.queued.drain(cursor.queued.len().saturating_sub(limit - self.own.len())..));
+                self.own.resize(self.other.len(), cursor.row as u32);
+                if !cursor.queued.is_empty() {
+                    cursor.at = Some(NIL);
+                    return;
+                }
+            }
             while at != NIL {
                 if self.own.len() == limit {
                     cursor.at = Some(at);

@@ -3,6 +3,7 @@
 //! A retractable side (and one whose rows may repeat) also has an index by the hash of the whole row, so that a retraction finds its row and equal
 //! rows are one row with a weight. An append-only side with a stream key needs none: rows are only added.
 
+use super::band::Band;
 use crate::state::arena::RowArena;
 use crate::state::column::NIL;
 use crate::state::hash;
@@ -27,6 +28,8 @@ pub struct Side {
     unique: Option<Unique>,
     /// For each row, the sum of the weights of the rows that it matches; only where unmatched rows are padded.
     pub matched: Option<Vec<i64>>,
+    /// The rows of large keys in order, if the condition compares the sides.
+    pub band: Option<Band>,
     /// Half of the key record's heads word that is this side's: 0 or 32.
     shift: u32,
 }
@@ -43,6 +46,8 @@ struct Unique {
 
 /// Word of a key's record: the first row of the left side (plus 1) in the lower half, of the right side in the upper.
 pub const HEADS: usize = 1;
+/// The next word: how many rows each side has.
+pub const COUNTS: usize = 2;
 
 impl Side {
     /// An empty side; `padded`: its unmatched rows are output. `port` is 0 for left, 1 for right.
@@ -55,6 +60,7 @@ impl Side {
             next: Vec::new(),
             unique: if appends { None } else { Some(Unique::default()) },
             matched: padded.then(Vec::new),
+            band: None,
             shift: port as u32 * 32,
         })
     }
@@ -68,6 +74,40 @@ impl Side {
     #[inline]
     pub fn head(&self, record: &[u64]) -> u32 {
         ((record[HEADS] >> self.shift) as u32).wrapping_sub(1)
+    }
+
+    /// How many rows a key has.
+    #[inline]
+    pub fn count(&self, record: &[u64]) -> u32 {
+        (record[COUNTS] >> self.shift) as u32
+    }
+
+    /// The rows of a key.
+    pub fn chain(&self, record: &[u64]) -> impl Iterator<Item = u32> {
+        let linked = |row: u32| Some(row).filter(|row| *row != NIL);
+        std::iter::successors(linked(self.head(record)), move |row| linked(self.next[*row as usize]))
+    }
+
+    /// Puts the rows of a key in order, if a probe makes that worth it. Returns whether they are.
+    pub fn note_probe(&mut self, slot: u32, record: &[u64]) -> Result<bool> {
+        let count = self.count(record);
+        if self.band.as_mut().is_some_and(|band| band.note_probe(slot, count)) {
+            for rows in self.chain(record).collect::<Vec<_>>().chunks(super::PAIRS) {
+                self.put_in_order(&self.rows.gather_all(rows)?, &vec![slot; rows.len()], rows)?;
+            }
+        }
+        Ok(self.band.as_ref().is_some_and(|band| band.has(slot)))
+    }
+
+    /// Adds those of these rows to the band whose keys it has.
+    pub fn put_in_order(&mut self, columns: &[ArrayRef], slots: &[u32], numbers: &[u32]) -> Result<()> {
+        let Some(band) = self.band.as_mut().filter(|band| slots.iter().any(|slot| band.has(*slot))) else { return Ok(()) };
+        for ((slot, row), interval) in slots.iter().zip(numbers).zip(band.intervals(columns, false)?.0) {
+            if *row != NIL && self.rows.is_live(*row) && band.has(*slot) {
+                band.add(*slot, *row, interval);
+            }
+        }
+        Ok(())
     }
 
     /// Makes a row the first of a key.
@@ -103,6 +143,7 @@ impl Side {
                 let record = keys.record_mut(*slot);
                 self.next[*number as usize] = self.head(record);
                 self.set_head(record, *number);
+                record[COUNTS] += 1 << self.shift;
             }
             return Ok(());
         };
@@ -136,6 +177,7 @@ impl Side {
                         unique.previous[head as usize] = new;
                     }
                     self.set_head(record, new);
+                    record[COUNTS] += 1 << self.shift;
                     if let Some(matched) = &mut self.matched {
                         matched[new as usize] = 0;
                     }
@@ -160,6 +202,8 @@ impl Side {
 
     fn unlink(&mut self, unique: &mut Unique, keys: &mut KeyTable, row: u32) {
         let (previous, next) = (unique.previous[row as usize], self.next[row as usize]);
+        keys.record_mut(unique.slot[row as usize])[COUNTS] -= 1 << self.shift;
+        self.band.iter_mut().for_each(|band| band.remove(row));
         if next != NIL {
             unique.previous[next as usize] = previous;
         }
@@ -185,6 +229,7 @@ impl Side {
             }
         }
         self.rows.keep(&rows)?;
+        self.band.iter_mut().for_each(Band::clear);
         if let Some(matched) = &mut self.matched {
             *matched = rows.iter().map(|row| matched[*row as usize]).collect();
         }
@@ -212,6 +257,8 @@ impl Side {
         let columns = self.key_columns.iter().map(|column| self.rows.gather(*column, &gone));
         let mut slots = Vec::new();
         keys.find_or_insert(&columns.collect::<Result<Vec<_>>>()?, gone.len(), &mut slots)?;
+        slots.iter().for_each(|slot| keys.record_mut(*slot)[COUNTS] -= 1 << self.shift);
+        self.band.iter_mut().for_each(|band| gone.iter().for_each(|row| band.remove(*row)));
         slots.sort_unstable();
         slots.dedup();
         if let Some(unique) = &mut self.unique {
@@ -250,6 +297,10 @@ impl Side {
         let unique = self.unique.as_ref().map_or(0, |u| {
             u.index.memory_bytes() + (u.hashes.capacity() + u.previous.capacity() + u.slot.capacity()) * 4 + u.scratch.capacity() * 8
         });
-        self.rows.memory_bytes() + self.next.capacity() * 4 + unique + self.matched.as_ref().map_or(0, |m| m.capacity() * 8)
+        self.band.as_ref().map_or(0, Band::memory_bytes)
+            + self.rows.memory_bytes()
+            + self.next.capacity() * 4
+            + unique
+            + self.matched.as_ref().map_or(0, |m| m.capacity() * 8)
     }
 }

@@ -17,7 +17,7 @@ use crate::{OpContext, Operator, StateRequest, StateRows, Step, row_errors};
 use arrow::array::{ArrayRef, Int64Array, RecordBatch};
 use arrow::compute::cast;
 use arrow::datatypes::SchemaRef;
-use eddyline_protocol::plan::{AsOfNode, GroupAggNode, TopNode, WindowNode};
+use eddyline_protocol::plan::{AsOfNode, GroupAggNode, Rank, TopNode, WindowNode};
 use eddyline_protocol::{Barrier, BarrierKind, TableDesc};
 use eddyline_types::{Chunk, Error, Result, TableId};
 use rows::{Change, Partitions};
@@ -33,6 +33,17 @@ enum Shape {
     Window(window::Functions),
     Groups(group::Groups),
     AsOf(as_of::Matcher),
+}
+
+impl Shape {
+    /// Forgets what it remembers of partitions: they have other numbers or rows now.
+    fn renumbered(&mut self) {
+        match self {
+            Shape::Groups(groups) => groups.renumbered(),
+            Shape::Window(functions) => functions.renumbered(),
+            Shape::Top(_) | Shape::AsOf(_) => {}
+        }
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -120,9 +131,8 @@ impl Ordered {
                 let (mut before, mut after) = (window::Rows::default(), window::Rows::default());
                 while next < self.changes.len() && before.len() + after.len() < STEP_ROWS {
                     let change = &self.changes[next];
-                    let reach = functions.reach(partitions, change)?;
+                    let (reach, state) = functions.prepare(partitions, change)?;
                     let part = functions.around(partitions, change, reach)?;
-                    let state = functions.behind(partitions, change.slot, part.start)?;
                     before.add(partitions, functions, change.slot, part, &state)?;
                     partitions.apply(change)?;
                     after.add(partitions, functions, change.slot, functions.around(partitions, change, reach)?, &state)?;
@@ -204,7 +214,13 @@ impl Operator for Ordered {
                     if let Some(request) = self.partitions.ask(&self.epoch)? {
                         return Ok(Step::Need(vec![request]));
                     }
-                    self.changes = self.partitions.changes(std::mem::take(&mut self.epoch))?;
+                    let epoch = std::mem::take(&mut self.epoch);
+                    self.changes = match &self.shape {
+                        Shape::Top(TopNode { append_only: true, rank: Rank::RowNumber, limit: Some(limit), .. }) => {
+                            self.partitions.first_changes(epoch, usize::try_from(*limit).unwrap_or(usize::MAX))?
+                        }
+                        _ => self.partitions.changes(epoch)?,
+                    };
                     if self.changes.is_empty() && matches!(&self.shape, Shape::Groups(groups) if groups.is_owed()) {
                         self.changes.push(self.partitions.unchanged()?);
                     }
@@ -260,16 +276,12 @@ impl Operator for Ordered {
         if held <= bytes {
             return Ok(());
         }
-        if let Shape::Groups(groups) = &mut self.shape {
-            groups.renumbered();
-        }
+        self.shape.renumbered();
         self.partitions.keep((self.partitions.partitions() as f64 * bytes as f64 / held as f64) as usize)
     }
 
     fn expire(&mut self, rule: &ExpiryRule<'_>) -> Result<bool> {
-        if let Shape::Groups(groups) = &mut self.shape {
-            groups.renumbered();
-        }
+        self.shape.renumbered();
         self.partitions.expire(rule)
     }
 

@@ -5,7 +5,7 @@ use crate::state::arena::{RowArena, split_weights};
 use crate::state::keys::KeyTable;
 use crate::state::known::Known;
 use crate::state::net::{Left, Net};
-use crate::state::write::{StateTable, sorted};
+use crate::state::write::{StateTable, key_order, sorted};
 use crate::time::expiry::ExpiryRule;
 use arrow::array::{ArrayRef, BinaryArray, UInt32Array};
 use arrow::compute;
@@ -20,6 +20,8 @@ use std::sync::Arc;
 const USED: usize = 1;
 /// Rows that are read when the shard starts: a table of no more is all in memory.
 const FIRST_ROWS: usize = 1 << 16;
+/// Rows that are gathered and stored at a time: they stay in the cache between the two copies.
+const INSERTED_ROWS: usize = 2048;
 
 /// What a row is ordered by: its table key, of which the first `peers` bytes are the same in rows that the order does not tell apart.
 struct SortKey {
@@ -241,8 +243,12 @@ impl Partitions {
 
     fn slots_of(&mut self, columns: &[ArrayRef], rows: usize) -> Result<Vec<u32>> {
         let keys: Vec<ArrayRef> = self.partition.iter().map(|c| columns[*c].clone()).collect();
+        self.slots_of_keys(&keys, rows)
+    }
+
+    fn slots_of_keys(&mut self, keys: &[ArrayRef], rows: usize) -> Result<Vec<u32>> {
         let mut slots = Vec::new();
-        self.slots.find_or_insert(&keys, rows, &mut slots)?;
+        self.slots.find_or_insert(keys, rows, &mut slots)?;
         let size = self.slots.slots();
         if self.lists.len() < size {
             self.lists.resize_with(size, Vec::new);
@@ -263,8 +269,8 @@ impl Partitions {
         }
         let Net { rows, keys, order } = Net::of(&self.table, &self.input, epoch)?;
         let picks = UInt32Array::from_iter_values(order.iter().map(|l| l.row));
-        let batch = compute::take_record_batch(rows.batch(), &picks)?;
-        let slots = self.slots_of(batch.columns(), order.len())?;
+        let partition = self.partition.iter().map(|c| compute::take(rows.column(*c), &picks, None)).collect::<Result<Vec<_>, _>>()?;
+        let slots = self.slots_of_keys(&partition, order.len())?;
         // Positions, among those that are left, of rows that are new.
         let mut fresh: Vec<(usize, u32, i64)> = Vec::new();
         let key = |i: usize| keys.value(order[i].row as usize);
@@ -289,14 +295,48 @@ impl Partitions {
                 _ => return Err(Error::internal(format!("a row left table {} and was not in it", self.table.desc.name))),
             }
         }
-        let picks = UInt32Array::from_iter_values(fresh.iter().map(|(i, ..)| *i as u32));
-        let added = compute::take_record_batch(&batch, &picks)?;
+        let picks = UInt32Array::from_iter_values(fresh.iter().map(|(i, ..)| order[*i].row));
+        let added = compute::take_record_batch(rows.batch(), &picks)?;
         let fresh_keys = BinaryArray::from_iter_values(fresh.iter().map(|(i, ..)| keys.value(order[*i].row as usize)));
         let weights: Vec<i64> = fresh.iter().map(|(.., w)| *w).collect();
         let numbers = self.insert(added.columns(), &fresh_keys, &weights, false)?;
         for ((_, change, _), number) in fresh.iter().zip(numbers) {
             changes[*change as usize].added.push(number);
         }
+        Ok(changes)
+    }
+
+    /// [`Partitions::changes`] for append-only rows of which only the first `limit` of a partition matter.
+    /// Rows are chosen by their keys alone, so the other columns of those that lose are never copied.
+    pub fn first_changes(&mut self, epoch: Vec<Chunk>, limit: usize) -> Result<Vec<Change>> {
+        if self.repeats || epoch.is_empty() || epoch.iter().any(|chunk| chunk.weights().is_some()) {
+            return self.changes(epoch);
+        }
+        let parts = |column: usize| epoch.iter().map(|chunk| chunk.column(column).as_ref()).collect::<Vec<_>>();
+        let key_columns = self.table.desc.key.iter().map(|key| compute::concat(&parts(key.column))).collect::<Result<Vec<_>, _>>()?;
+        let places: Vec<(u32, u32)> =
+            (0..).zip(&epoch).flat_map(|(at, chunk)| (0..chunk.num_rows() as u32).map(move |row| (at, row))).collect();
+        let keys = self.table.codec.encode(&key_columns, places.len())?;
+        let slots = self.slots_of_keys(&key_columns[..self.partition.len()], places.len())?;
+        let (mut changes, mut winners) = (Vec::new(), Vec::new());
+        for run in key_order(&keys).rows.chunk_by(|a, b| slots[*a as usize] == slots[*b as usize]) {
+            let (slot, before) = (slots[run[0] as usize], winners.len());
+            // The n-th new row is among the first if it comes before the stored row that it would push out.
+            let list = &self.lists[slot as usize];
+            let wins = |(row, last): &(&u32, usize)| list.get(*last).is_none_or(|last| keys.value(**row as usize) < self.bytes(*last));
+            winners.extend(run.iter().zip((0..limit).rev()).take_while(wins).map(|(row, _)| *row as usize));
+            self.vacant.extend((limit == 0).then_some(slot));
+            changes.extend((winners.len() > before).then(|| Change { slot, added: vec![0; winners.len() - before], weights: Vec::new() }));
+        }
+        let mut numbers = Vec::with_capacity(winners.len());
+        for piece in winners.chunks(INSERTED_ROWS) {
+            let picks: Vec<(usize, usize)> = piece.iter().map(|row| (places[*row].0 as usize, places[*row].1 as usize)).collect();
+            let columns =
+                (0..self.input.fields().len()).map(|at| compute::interleave(&parts(at), &picks)).collect::<Result<Vec<_>, _>>()?;
+            let keys = BinaryArray::from_iter_values(piece.iter().map(|row| keys.value(*row)));
+            numbers.extend(self.insert(&columns, &keys, &vec![1; piece.len()], false)?);
+        }
+        changes.iter_mut().flat_map(|change| &mut change.added).zip(numbers).for_each(|(added, number)| *added = number);
         Ok(changes)
     }
 
@@ -332,9 +372,9 @@ impl Partitions {
         added.chain(change.weights.iter().map(|(row, weight)| (*row, weight - self.rows.weight(*row))))
     }
 
-    /// How many rows a list stands for.
-    pub fn count(&self, list: &[u32]) -> i64 {
-        if self.repeats { list.iter().map(|row| self.weight(*row)).sum() } else { list.len() as i64 }
+    /// How many entries of its list a change removes.
+    pub fn leaving(&self, change: &Change) -> usize {
+        change.weights.iter().filter(|(_, weight)| *weight == 0).count()
     }
 
     /// Brings a partition's rows to what the epoch leaves.
@@ -435,7 +475,8 @@ impl Partitions {
     /// Bytes of memory held.
     pub fn memory_bytes(&self) -> usize {
         let width = self.keys.iter().flatten().next().map_or(0, |k| k.bytes.len() + 16);
-        let lists: usize = self.lists.iter().map(|l| l.capacity() * 4 + 24).sum();
+        // Lists are three quarters full, and the shortest takes 16 bytes.
+        let lists = self.lists.capacity() * 24 + self.slots.len() * 12 + self.rows.live() * 16 / 3;
         self.rows.memory_bytes() + self.slots.memory_bytes() + lists + self.keys.capacity() * (24 + width)
     }
 }

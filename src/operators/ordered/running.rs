@@ -1,4 +1,4 @@
-//! Window values that follow from the rows up to their own. They go on from a sum over the rows before, so a change costs what it changes and a look at those.
+//! Window values that follow from the rows up to their own. They go on from a saved state at most [`STRIDE`] rows before, so a change costs what it changes.
 
 use super::rows::{Change, Partitions};
 use arrow::array::{Array, ArrayRef, AsArray, Decimal128Array, Float64Array, Int64Array};
@@ -7,10 +7,16 @@ use arrow::datatypes::{DataType, Decimal128Type, Float64Type, Int64Type};
 use eddyline_expr::running::{Fold, Running, Until};
 use eddyline_expr::windows::CompiledWindow;
 use eddyline_types::{Error, Result, SqlState};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Range;
 
+/// Rows between saved states.
+const STRIDE: usize = if cfg!(test) { 3 } else { 512 };
+/// Rows behind a change within which a running `min` or `max` may turn out to be unaffected.
+const EXTREME_MARGIN: usize = if cfg!(test) { 1 } else { 16 };
+
 /// A value of a column, or a sum of them.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Number {
     /// Integers and decimals.
     Int(i128),
@@ -35,6 +41,20 @@ impl Numbers {
             DataType::Float64 => Numbers::Float(column.as_primitive::<Float64Type>().clone()),
             _ => Numbers::Int(cast(&column, &DataType::Int64)?.as_primitive::<Int64Type>().clone()),
         })
+    }
+
+    /// Whether these values, with their weights, may alter a sum or a count.
+    fn alter_sum(&self, weights: &[i64]) -> bool {
+        let (mut count, mut sum) = (0, 0i128);
+        for (i, weight) in weights.iter().enumerate() {
+            match self.get(i) {
+                // What doubles come to depends on their order.
+                Some(Number::Float(_)) => return true,
+                Some(Number::Int(v)) => (count, sum) = (count + weight, sum.saturating_add(v.saturating_mul((*weight).into()))),
+                None => {}
+            }
+        }
+        count != 0 || sum != 0
     }
 
     fn get(&self, i: usize) -> Option<Number> {
@@ -76,6 +96,13 @@ impl Folded {
         });
     }
 
+    /// Whether this extreme is strictly beyond a value.
+    fn is_beyond(&self, what: Fold, value: Option<Number>) -> bool {
+        let mut with = *self;
+        with.add(what, value, 1);
+        value.is_none() || with.total == self.total && value != self.total
+    }
+
     fn value(&self, what: Fold) -> Option<Number> {
         if let Fold::Count(_) = what { Some(Number::Int(self.count.into())) } else { self.total }
     }
@@ -100,11 +127,17 @@ pub struct State {
     groups: i64,
     last: Option<u32>,
     folded: Vec<Folded>,
+    /// The same over the whole partition, if a call needs it and the change does not alter it.
+    totals: Option<Vec<Folded>>,
 }
 
 /// All such calls of an operator.
 #[derive(Default)]
-pub struct Calls(Vec<Call>);
+pub struct Calls {
+    calls: Vec<Call>,
+    /// Of long partitions, by the number of entries before.
+    saved: HashMap<u32, BTreeMap<usize, State>>,
+}
 
 /// Their values for some rows: one list for each call.
 pub type Values = Vec<Vec<Option<Number>>>;
@@ -121,81 +154,126 @@ impl Calls {
             };
             Some(Call { is, column: column.map(|c| call.columns()[c]) })
         };
-        Calls(calls.filter_map(call).collect())
+        Calls { calls: calls.filter_map(call).collect(), saved: HashMap::new() }
     }
 
     /// Whether a value depends on the whole partition.
     pub fn see_all(&self) -> bool {
-        self.0.iter().any(|c| c.is.until == Until::End)
+        self.calls.iter().any(|c| c.is.until == Until::End)
     }
 
     /// Whether it matters which rows are peers.
     pub fn see_peers(&self) -> bool {
-        self.0.iter().any(|c| c.is.until == Until::Peers || matches!(c.is.what, Fold::Rank | Fold::DenseRank))
+        self.calls.iter().any(|c| c.is.until == Until::Peers || matches!(c.is.what, Fold::Rank | Fold::DenseRank))
     }
 
-    /// Whether values of rows behind a change may change, too. To be asked before it is applied.
-    pub fn shift(&self, partitions: &Partitions, change: &Change) -> Result<bool> {
-        let (rows, weights): (Vec<u32>, Vec<i64>) = partitions.deltas(change).unzip();
-        for call in &self.0 {
-            let sums = match call.is.what {
-                Fold::DenseRank | Fold::Min(_) | Fold::Max(_) => return Ok(true),
-                Fold::Sum(_) | Fold::Count(_) | Fold::RowNumber | Fold::Rank => call.column,
-            };
-            let Some(column) = sums else {
-                if weights.iter().sum::<i64>() != 0 {
-                    return Ok(true);
+    /// Rows around a change that are always looked at.
+    pub fn margin(&self) -> usize {
+        if self.calls.iter().any(|call| matches!(call.is.what, Fold::Min(_) | Fold::Max(_))) { EXTREME_MARGIN } else { 0 }
+    }
+
+    /// Whether a change may alter values outside `part`, before which there is `state`. To be asked before it is applied.
+    pub fn shift(&self, partitions: &Partitions, change: &Change, part: Range<usize>, state: &State) -> Result<bool> {
+        let (rows, weights): (Vec<u32>, Vec<i64>) =
+            if self.calls.is_empty() { return Ok(false) } else { partitions.deltas(change).unzip() };
+        let (near, deltas) =
+            (&partitions.list(change.slot)[part], rows.iter().copied().zip(weights.iter().copied()).collect::<HashMap<_, _>>());
+        for (at, call) in self.calls.iter().enumerate() {
+            let what = call.is.what;
+            let numbers =
+                |rows: &[u32]| call.column.map(|c| Numbers::of(partitions.gather(c, rows)?, matches!(what, Fold::Count(_)))).transpose();
+            let stays = |row: &&u32| partitions.weight(**row) + deltas.get(*row).unwrap_or(&0) > 0;
+            let shifts = match (what, numbers(&rows)?) {
+                (Fold::DenseRank, _) => {
+                    let after: HashSet<&[u8]> =
+                        near.iter().filter(stays).chain(change.added()).map(|row| partitions.order_bytes(*row)).collect();
+                    after.len() != near.chunk_by(|a, b| partitions.are_peers(*a, *b)).count()
                 }
-                continue;
-            };
-            let numbers = Numbers::of(partitions.gather(column, &rows)?, matches!(call.is.what, Fold::Count(_)))?;
-            let (mut count, mut sum) = (0, 0i128);
-            for (i, weight) in weights.iter().enumerate() {
-                match numbers.get(i) {
-                    // What doubles come to depends on their order.
-                    Some(Number::Float(_)) => return Ok(true),
-                    Some(Number::Int(v)) => (count, sum) = (count + weight, sum.saturating_add(v.saturating_mul((*weight).into()))),
-                    None => {}
+                (Fold::Min(_) | Fold::Max(_), Some(changed)) => {
+                    // Nothing changes further on if a row that stays is at least as extreme as all that come and go.
+                    let (kept, mut rest) = (near.iter().filter(stays).copied().collect::<Vec<_>>(), state.folded[at]);
+                    numbers(&kept)?.iter().for_each(|kept_values| (0..kept.len()).for_each(|i| rest.add(what, kept_values.get(i), 1)));
+                    let with_changed = |mut folded: Folded| {
+                        (0..rows.len()).for_each(|i| folded.add(what, changed.get(i), 1));
+                        folded.total
+                    };
+                    let is_inside = |total: &Folded| (0..rows.len()).all(|i| total.is_beyond(what, changed.get(i)));
+                    // Saved states may then keep a value that is gone, but never one that reaches the total.
+                    match state.totals.as_ref().filter(|_| call.is.until == Until::End) {
+                        Some(totals) => !is_inside(&totals[at]),
+                        None => with_changed(rest) != rest.total,
+                    }
                 }
-            }
-            if count != 0 || sum != 0 {
+                (_, None) => weights.iter().sum::<i64>() != 0,
+                (_, Some(changed)) => changed.alter_sum(&weights),
+            };
+            if shifts {
                 return Ok(true);
             }
         }
         Ok(false)
     }
 
-    /// The state behind the first rows of a partition.
-    pub fn behind(&self, partitions: &Partitions, slot: u32, rows: usize) -> Result<State> {
-        let list = &partitions.list(slot)[..rows];
-        let mut state = State { folded: vec![Folded::default(); self.0.len()], ..State::default() };
-        let (Some(last), false) = (list.last(), self.0.is_empty()) else { return Ok(state) };
-        state.last = Some(*last);
-        state.rows = partitions.count(list);
-        let begins = |i: usize| i == 0 || !partitions.are_peers(list[i - 1], list[i]);
-        if self.0.iter().any(|c| c.is.what == Fold::DenseRank) {
-            state.groups = (0..rows).filter(|i| begins(*i)).count() as i64;
-        }
-        if self.0.iter().any(|c| c.is.what == Fold::Rank) {
-            let group = (0..rows).rev().find(|i| begins(*i)).unwrap_or(0);
-            state.group_rows = partitions.count(&list[..group]);
-        }
-        for (call, folded) in self.0.iter().zip(&mut state.folded) {
-            match (call.is.what, call.column) {
-                (Fold::RowNumber | Fold::Rank | Fold::DenseRank, _) => {}
-                (_, None) => folded.count = state.rows,
-                (what, Some(column)) => {
-                    let numbers = Numbers::of(partitions.gather(column, list)?, matches!(what, Fold::Count(_)))?;
-                    list.iter().enumerate().for_each(|(i, row)| folded.add(what, numbers.get(i), partitions.weight(*row)));
-                }
+    /// The state before all rows.
+    pub fn start(&self) -> State {
+        State { folded: vec![Folded::default(); self.calls.len()], ..State::default() }
+    }
+
+    /// The state behind the first entries of a partition.
+    pub fn behind(&mut self, partitions: &Partitions, slot: u32, entries: usize) -> Result<State> {
+        let whole = (self.see_all()).then(|| self.prefix(partitions, slot, partitions.list(slot).len())).transpose()?;
+        Ok(State { totals: whole.map(|state| state.folded), ..self.prefix(partitions, slot, entries)? })
+    }
+
+    fn prefix(&mut self, partitions: &Partitions, slot: u32, entries: usize) -> Result<State> {
+        let (list, saved) = (partitions.list(slot), self.saved.get(&slot).and_then(|saved| saved.range(..=entries).next_back()));
+        let (mut at, mut state) = saved.map_or_else(|| (0, self.start()), |(at, state)| (*at, state.clone()));
+        while at < entries && !self.calls.is_empty() {
+            let end = entries.min((at / STRIDE + 1) * STRIDE);
+            self.advance(partitions, &list[at..end], &mut state)?;
+            if end.is_multiple_of(STRIDE) {
+                self.saved.entry(slot).or_default().insert(end, state.clone());
             }
+            at = end;
         }
         Ok(state)
     }
 
+    fn advance(&self, partitions: &Partitions, rows: &[u32], state: &mut State) -> Result<()> {
+        let see_peers = self.see_peers();
+        for row in rows {
+            if see_peers && state.last.is_none_or(|last| !partitions.are_peers(last, *row)) {
+                (state.group_rows, state.groups) = (state.rows, state.groups + 1);
+            }
+            (state.rows, state.last) = (state.rows + partitions.weight(*row), Some(*row));
+        }
+        for (call, folded) in self.calls.iter().zip(&mut state.folded) {
+            match (call.is.what, call.column) {
+                (_, None) => folded.count = state.rows,
+                (what, Some(column)) => {
+                    let numbers = Numbers::of(partitions.gather(column, rows)?, matches!(what, Fold::Count(_)))?;
+                    rows.iter().enumerate().for_each(|(i, row)| folded.add(what, numbers.get(i), partitions.weight(*row)));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Drops the saved states that are behind one of these entries.
+    pub fn forget(&mut self, slot: u32, entries: Range<usize>) {
+        if let Some(saved) = self.saved.get_mut(&slot) {
+            let stale: Vec<usize> = saved.range(entries.start + 1..).map(|(at, _)| *at).take_while(|at| *at <= entries.end).collect();
+            stale.iter().for_each(|at| drop(saved.remove(at)));
+        }
+    }
+
+    pub fn forget_all(&mut self) {
+        self.saved.clear();
+    }
+
     /// Appends the values of a part of a partition, as often as each row is there; `state` is that behind the rows before.
     pub fn values(&self, partitions: &Partitions, slot: u32, part: Range<usize>, state: &State, values: &mut Values) -> Result<()> {
-        values.resize_with(self.0.len(), Vec::new);
+        values.resize_with(self.calls.len(), Vec::new);
         let list = &partitions.list(slot)[part];
         let weights: Vec<i64> = list.iter().map(|row| partitions.weight(*row).max(0)).collect();
         let begins = |i: usize| {
@@ -203,7 +281,7 @@ impl Calls {
             before.is_none_or(|b| !partitions.are_peers(b, list[i]))
         };
         let groups: Vec<bool> = if self.see_peers() { (0..list.len()).map(begins).collect() } else { Vec::new() };
-        for ((call, folded), values) in self.0.iter().zip(&state.folded).zip(values) {
+        for (at, ((call, folded), values)) in self.calls.iter().zip(&state.folded).zip(values).enumerate() {
             let mut push = |value: Option<Number>, times: i64| values.extend(std::iter::repeat_n(value, times as usize));
             let number = |n: i64| Some(Number::Int(n.into()));
             let (mut rows, mut group_rows, mut group) = (state.rows, state.group_rows, state.groups);
@@ -220,6 +298,10 @@ impl Calls {
                     }
                     rows += weight;
                 }
+                continue;
+            }
+            if let (Until::End, Some(totals)) = (call.is.until, &state.totals) {
+                push(totals[at].value(what), weights.iter().sum());
                 continue;
             }
             let numbers = call.column.map(|c| Numbers::of(partitions.gather(c, list)?, matches!(what, Fold::Count(_)))).transpose()?;

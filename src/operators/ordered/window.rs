@@ -112,10 +112,10 @@ impl Functions {
         let running = Calls::of(calls.iter().map(|(call, _)| call));
         let others = calls.iter().filter(|(call, _)| call.running().is_none());
         let reaches = others.map(|(call, _)| call.reach().or(call.has_range().then_some((0, 0)))).collect::<Option<Vec<_>>>();
-        let margin = reaches.filter(|_| !running.see_all()).map(|all| {
+        let margin = reaches.map(|all| {
             let (before, after) = all.into_iter().fold((0, 0), |(b, a), (before, after)| (b.max(before), a.max(after)));
             // Rows whose value may change, and those that they look at. What lies further out looks the same before and after.
-            before + after
+            (before + after).max(running.margin())
         });
         let session = calls.first().and_then(|(call, _)| call.session());
         let session = session.filter(|_| calls.iter().all(|(call, _)| call.session() == session));
@@ -146,15 +146,26 @@ impl Functions {
         Ok(part)
     }
 
-    /// How far around a change its partition is to be looked at. To be asked before it is applied.
-    pub fn reach(&self, partitions: &Partitions, change: &Change) -> Result<Reach> {
-        let to_end = self.margin.is_some() && self.running.shift(partitions, change)?;
-        Ok(Reach { margin: self.margin, peers: self.running.see_peers() || self.calls.iter().any(|(call, _)| call.has_range()), to_end })
+    /// How far around a change its partition is to be looked at, and what the running calls know where that begins. To be asked before it is applied.
+    pub fn prepare(&mut self, partitions: &Partitions, change: &Change) -> Result<(Reach, State)> {
+        let peers = self.running.see_peers() || self.calls.iter().any(|(call, _)| call.has_range());
+        let near = Reach { margin: self.margin, peers, to_end: false };
+        let part = self.around(partitions, change, near)?;
+        let state = self.running.behind(partitions, change.slot, part.start)?;
+        let shifts = self.margin.is_none() || self.running.shift(partitions, change, part.clone(), &state)?;
+        if shifts && self.running.see_all() {
+            self.running.forget(change.slot, 0..usize::MAX);
+            return Ok((Reach { margin: None, ..near }, self.running.start()));
+        }
+        let is_as_long =
+            partitions.deltas(change).count() == 2 * change.added().len() && partitions.leaving(change) == change.added().len();
+        self.running.forget(change.slot, part.start..if is_as_long && !shifts { part.end } else { usize::MAX });
+        Ok((Reach { to_end: shifts, ..near }, state))
     }
 
-    /// What the running calls know behind the first rows of a partition.
-    pub fn behind(&self, partitions: &Partitions, slot: u32, rows: usize) -> Result<State> {
-        self.running.behind(partitions, slot, rows)
+    /// Partitions have other numbers or rows now.
+    pub fn renumbered(&mut self) {
+        self.running.forget_all();
     }
 
     /// The values of all calls. A partition for which one fails has NULL there; `cx`: it is recorded.

@@ -399,6 +399,22 @@ impl KeyTable {
         }
     }
 
+    /// Forgets all keys, and keeps the memory of their records for the next ones.
+    pub fn clear(&mut self) {
+        match &mut self.kind {
+            Kind::Unit => return self.words.fill(0),
+            Kind::Integer { null_slot, .. } => *null_slot = None,
+            Kind::Bytes { arena, garbage, .. } => {
+                arena.clear();
+                *garbage = 0;
+            }
+        }
+        self.words.clear();
+        self.free.clear();
+        self.index = HashIndex::default();
+        self.index.reserve(std::mem::take(&mut self.len));
+    }
+
     /// Keeps the records with these numbers (ascending) only; see [`KeyTable::retain`].
     pub fn keep(&mut self, slots: &[u32]) {
         let (mut kept, mut slot) = (slots.iter().peekable(), 0);

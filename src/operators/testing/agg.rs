@@ -2,11 +2,11 @@
 
 use super::driver::{Driver, Tables};
 use super::rows::{Bag, Row, TextBag, accumulate, add, chunk, random_changes, schema, table, text};
-use crate::agg::HashAgg;
+use crate::agg::{HashAgg, PartialAgg};
 use arrow::datatypes::DataType;
 use eddyline_protocol::BarrierKind;
 use eddyline_protocol::TableDesc;
-use eddyline_protocol::plan::{AggCall, AggFunction, AggNode};
+use eddyline_protocol::plan::{AggCall, AggFunction, AggNode, OrderedSetCall, OrderedSetKind, PartialAggNode};
 use eddyline_protocol::table::KeyColumn;
 use eddyline_types::TableId;
 use rand::RngExt;
@@ -24,15 +24,18 @@ pub fn call(function: AggFunction, argument: Option<usize>, output: DataType) ->
 }
 
 impl Case {
-    /// Gives every call that needs one a multiset table.
+    /// Gives every call that needs one a multiset table, shared where it can be.
     pub fn new(columns: &[(&'static str, DataType)], group: &[usize], mut calls: Vec<AggCall>, append_only: bool) -> Self {
-        for (i, call) in calls.iter_mut().enumerate() {
-            let extreme = matches!(call.function, AggFunction::Min | AggFunction::Max);
-            if call.distinct || extreme && !append_only {
-                call.multiset = Some(TableId(2 + i as u32));
+        let mut shared = Vec::new();
+        for call in &mut calls {
+            if call.distinct || matches!(call.function, AggFunction::OrderedSet(_)) || call.function.reads_order() && !append_only {
+                let values = (call.argument, (!call.distinct).then_some(call.filter));
+                shared.push(values);
+                call.multiset = shared.iter().position(|other| *other == values).map(|at| TableId(2 + at as u32));
             }
         }
-        Case { columns: columns.to_vec(), node: AggNode { group: group.to_vec(), calls, append_only, state: TableId(1), closes: None } }
+        let node = AggNode { group: group.to_vec(), calls, append_only, state: TableId(1), closes: None, partial_input: None };
+        Case { columns: columns.to_vec(), node }
     }
 
     pub fn tables(&self) -> Tables {
@@ -40,10 +43,13 @@ impl Case {
         let mut columns: Vec<arrow::datatypes::Field> = self.node.group.iter().map(|c| self.field(*c)).collect();
         let mut tables = Vec::new();
         for (i, call) in self.node.calls.iter().enumerate() {
-            if let (Some(id), Some(argument)) = (call.multiset, call.argument) {
+            if let (Some(id), Some(argument)) = (call.multiset, call.argument)
+                && self.node.calls[..i].iter().all(|earlier| earlier.multiset != call.multiset)
+            {
                 let mut fields = columns.clone();
                 fields.push(self.field(argument).with_name("value"));
-                fields.push(arrow::datatypes::Field::new("_weight", DataType::Int64, false));
+                let weight = arrow::datatypes::Field::new("_weight", DataType::Int64, false);
+                fields.extend(AggCall::filters_of(&self.node.calls, id).iter().map(|_| weight.clone()));
                 tables.push(desc(id, &format!("values_{i}"), fields, keys + 1, keys));
             }
         }
@@ -64,10 +70,24 @@ impl Case {
         let mut output: Vec<(&str, DataType)> = self.node.group.iter().map(|c| self.columns[*c].clone()).collect();
         let names = ["a", "b", "c", "d", "e", "f", "g", "h"];
         output.extend(self.node.calls.iter().zip(names).map(|(c, n)| (n, c.output.clone())));
-        let (input, output, node) = (schema(&self.columns), schema(&output), self.node.clone());
+        let (mut input, output, mut node) = (schema(&self.columns), schema(&output), self.node.clone());
+        if node.partial_input.is_some() {
+            (input, node.group) = (self.tables().desc(node.state).schema, (0..node.group.len()).collect());
+        }
         Driver::started(self.tables(), move |tables| {
             Box::new(HashAgg::new(&node, &input, output.clone(), &|id| Ok(tables.desc(id))).unwrap())
         })
+    }
+
+    fn in_two_phases(mut self) -> Self {
+        self.node.partial_input = Some(schema(&self.columns));
+        self
+    }
+
+    fn first_phase(&self) -> Driver {
+        let node = PartialAggNode { group: self.node.group.clone(), calls: self.node.calls.clone() };
+        let (input, output) = (schema(&self.columns), self.tables().desc(self.node.state).schema);
+        Driver::started(Tables::new(Vec::new()), move |_| Box::new(PartialAgg::new(&node, &input, &output).unwrap()))
     }
 
     /// The aggregate of a bag.
@@ -89,36 +109,17 @@ impl Case {
     }
 
     fn value(&self, call: &AggCall, rows: &[(&Row, i64)]) -> String {
-        let mut values: Vec<i64> = Vec::new();
-        for (row, weight) in rows {
-            if call.filter.is_some_and(|f| row[f].is_none_or(|v| v % 2 != 0)) {
-                continue;
-            }
-            let value = match call.argument {
-                None => Some(0),
-                Some(argument) => row[argument],
-            };
-            values.extend(value.iter().flat_map(|v| std::iter::repeat_n(*v, *weight as usize)));
+        let mut values: Vec<(i64, i64)> = Vec::new();
+        for (row, weight) in rows.iter().filter(|(row, _)| call.filter.is_none_or(|f| row[f].is_some_and(|v| v % 2 == 0))) {
+            let second = if let AggFunction::CoMoment(column) = call.function { row[column] } else { Some(0) };
+            let pair = call.argument.map_or(Some(0), |argument| row[argument]).zip(second);
+            values.extend(pair.iter().flat_map(|pair| std::iter::repeat_n(*pair, *weight as usize)));
         }
         if call.distinct {
             values.sort();
             values.dedup();
         }
-        let data_type = call.argument.map_or(DataType::Int64, |c| self.columns[c].1.clone());
-        let sum: i64 = values.iter().sum();
-        let float = |v: f64| if data_type == DataType::Float64 { v / 2.0 } else { v };
-        match call.function {
-            AggFunction::Count => values.len().to_string(),
-            _ if values.is_empty() => "NULL".into(),
-            AggFunction::Sum => text(&data_type, Some(sum)),
-            AggFunction::Avg => format!("{:?}", float(sum as f64) / values.len() as f64),
-            AggFunction::Min if data_type == DataType::Utf8 => values.iter().map(|v| text(&data_type, Some(*v))).min().unwrap(),
-            AggFunction::Max if data_type == DataType::Utf8 => values.iter().map(|v| text(&data_type, Some(*v))).max().unwrap(),
-            AggFunction::Min => text(&data_type, values.iter().min().copied()),
-            AggFunction::Max => text(&data_type, values.iter().max().copied()),
-            AggFunction::BoolAnd => values.iter().all(|v| v % 2 == 0).to_string(),
-            AggFunction::BoolOr => values.iter().any(|v| v % 2 == 0).to_string(),
-        }
+        crate::agg::functions::model(call.function, &call.argument.map_or(INT, |c| self.columns[c].1.clone()), &values)
     }
 }
 
@@ -135,7 +136,7 @@ fn check(case: &Case, seeds: std::ops::Range<u64>) {
     let input = schema(&case.columns);
     for seed in seeds {
         let mut random = eddyline_env::random::seeded(seed);
-        let mut driver = case.driver();
+        let (mut driver, mut partial) = (case.driver(), case.node.partial_input.as_ref().map(|_| case.first_phase()));
         let (mut bag, mut output) = (Bag::new(), TextBag::new());
         let mut saved = (bag.clone(), output.clone());
         let ranges: Vec<i64> = case.columns.iter().enumerate().map(|(c, _)| if case.node.group.contains(&c) { 4 } else { 6 }).collect();
@@ -143,7 +144,10 @@ fn check(case: &Case, seeds: std::ops::Range<u64>) {
             for _ in 0..random.random_range(0..3) {
                 let count = random.random_range(1..20);
                 let changes = random_changes(&mut random, &mut bag, &ranges, count, case.node.append_only);
-                assert!(driver.push(0, chunk(&input, &changes)).is_empty());
+                assert!(partial.as_mut().unwrap_or(&mut driver).push(0, chunk(&input, &changes)).is_empty());
+            }
+            for sums in partial.iter_mut().flat_map(|partial| partial.barrier(BarrierKind::Plain)) {
+                assert!(driver.push(0, sums).is_empty());
             }
             let kind = if random.random_range(0..3) == 0 { BarrierKind::Checkpoint } else { BarrierKind::Plain };
             driver.barrier(kind).iter().for_each(|c| accumulate(&mut output, c));
@@ -188,6 +192,60 @@ fn numbers_by_one_integer_key() {
         }
         check(&Case::new(&columns, &[0], calls, false), 0..60);
     }
+}
+
+#[test]
+fn percentiles_and_modes_share_the_values_of_extremes() {
+    let set = |kind, descending, of: &DataType| call(AggFunction::OrderedSet(OrderedSetCall { kind, descending }), Some(1), of.clone());
+    for (of, append_only) in [(DataType::Float64, false), (DataType::Float64, true), (DataType::Utf8, false)] {
+        let mut calls = vec![call(AggFunction::Max, Some(1), of.clone())];
+        for descending in [false, true] {
+            calls.push(set(OrderedSetKind::Mode, descending, &of));
+            calls.push(AggCall { filter: descending.then_some(2), ..set(OrderedSetKind::Discrete(0.25f64.to_bits()), descending, &of) });
+            calls.extend(of.is_floating().then(|| set(OrderedSetKind::Continuous(0.75f64.to_bits()), descending, &of)));
+        }
+        check(&Case::new(&[("k", INT), ("v", of), ("f", DataType::Boolean)], &[0], calls, append_only), 0..40);
+    }
+}
+
+#[test]
+fn two_phases_give_the_result_of_one() {
+    let columns = [("x", DataType::Float64), ("y", DataType::Float64), ("v", INT), ("k", DataType::Utf8), ("f", DataType::Boolean)];
+    for (group, append_only) in [(&[3, 4][..], false), (&[2], true), (&[], false)] {
+        let mut calls = vec![
+            call(AggFunction::Count, None, INT),
+            call(AggFunction::CoMoment(1), Some(0), DataType::Float64),
+            AggCall { filter: Some(4), ..call(AggFunction::CoMoment(0), Some(0), DataType::Float64) },
+            call(AggFunction::Avg, Some(0), DataType::Float64),
+            call(AggFunction::Sum, Some(2), INT),
+            call(AggFunction::BoolOr, Some(4), DataType::Boolean),
+        ];
+        if append_only {
+            calls.extend([call(AggFunction::Max, Some(3), DataType::Utf8), call(AggFunction::Min, Some(2), INT)]);
+        }
+        check(&Case::new(&columns, group, calls.clone(), append_only), 0..30);
+        check(&Case::new(&columns, group, calls, append_only).in_two_phases(), 0..30);
+    }
+}
+
+#[test]
+fn groups_that_do_not_repeat_pass_the_first_phase_at_once() {
+    let case = Case::new(&[("k", INT), ("v", INT)], &[0], vec![call(AggFunction::Sum, Some(1), INT)], false).in_two_phases();
+    let (input, mut partial, mut driver) = (schema(&case.columns), case.first_phase(), case.driver());
+    let (mut bag, mut output) = (Bag::new(), TextBag::new());
+    for keys in [0..9000, 8990..9010] {
+        let rows: Vec<(Row, i64)> = keys.map(|k| (vec![Some(k), Some(k % 7)], 2)).collect();
+        rows.iter().for_each(|(row, weight)| *bag.entry(row.clone()).or_default() += weight);
+        driver.push(0, partial.push(0, chunk(&input, &rows)).remove(0));
+    }
+    assert!(partial.barrier(BarrierKind::Plain).is_empty());
+    driver.barrier(BarrierKind::Plain).iter().for_each(|c| accumulate(&mut output, c));
+    assert_eq!(output, case.model(&bag));
+}
+
+#[test]
+fn distinct_calls_over_append_only_input() {
+    check(&Case::new(&[("k", INT), ("v", INT), ("f", DataType::Boolean)], &[0], every_call(1, INT, 2), true), 0..60);
 }
 
 #[test]

@@ -10,6 +10,6 @@ mod linear;
 mod materialize;
 mod ordered;
 mod recursion;
-mod rows;
+pub(crate) mod rows;
 mod scripts;
 mod speed;

@@ -1,7 +1,8 @@
 //! Hash aggregate: groups, calls and the layout of their state.
 
 use super::ids::Id;
-use arrow::datatypes::{DataType, Field};
+use crate::codec::{added_in, needs, since};
+use arrow::datatypes::{DataType, Field, SchemaRef};
 use eddyline_types::TableId;
 use serde::{Deserialize, Serialize};
 
@@ -19,8 +20,20 @@ pub struct AggNode {
     /// call as [`AggCall::state_fields`] gives them. A row is there while its group has rows (or, for the global group, always).
     pub state: TableId,
     /// EMIT ON WINDOW CLOSE: a position among the group columns, and its watermark. Each group is emitted once, when that has passed it. No call has a multiset.
-    #[serde(deserialize_with = "crate::codec::since::<13, _, _>", serialize_with = "crate::codec::added_in::<13, _, _>")]
+    #[serde(deserialize_with = "since::<13, _, _>", serialize_with = "added_in::<13, _, _>")]
     pub closes: Option<(usize, super::TimeBound)>,
+    /// The input is the output of a [`PartialAggNode`] over rows of this schema, to which the columns of the calls refer.
+    #[serde(deserialize_with = "since::<16, _, _>", serialize_with = "added_in::<16, _, _>")]
+    pub partial_input: Option<SchemaRef>,
+}
+
+/// The first phase of a two-phase aggregate. Its output has the columns of the table of groups, and several rows of a group add up.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PartialAggNode {
+    /// Group columns (positions in the input).
+    pub group: Vec<usize>,
+    /// None has a multiset.
+    pub calls: Vec<AggCall>,
 }
 
 /// One aggregate of a `HashAgg`.
@@ -36,12 +49,24 @@ pub struct AggCall {
     pub filter: Option<usize>,
     /// Type of the result (sum: the argument's wide type; avg: float64 or decimal).
     pub output: DataType,
-    /// Multiset of values per group, for DISTINCT and for retractable min/max:
-    /// rows `(group columns, value, _weight int64)` keyed by all but the weight, distributed by the group columns. A call without one and with `distinct` is refused (min, max, bool_and and bool_or need no `distinct`).
+    /// Multiset of values per group, for DISTINCT, retractable min/max and ordered-set aggregates:
+    /// rows `(group columns, value, weights int64)` keyed by all but the weights, distributed by the group columns. Calls over one argument may share it; it
+    /// has one weight for each of [`AggCall::filters_of`], and only DISTINCT has several. A call without one and with `distinct` is refused (min, max, bool_and and bool_or need no `distinct`).
     pub multiset: Option<TableId>,
 }
 
 impl AggCall {
+    /// The different filters of the calls that share a multiset, in the order of its weights.
+    pub fn filters_of(calls: &[AggCall], multiset: TableId) -> Vec<Option<usize>> {
+        let mut filters = Vec::new();
+        for call in calls.iter().filter(|call| call.multiset == Some(multiset)) {
+            if !filters.contains(&call.filter) {
+                filters.push(call.filter);
+            }
+        }
+        filters
+    }
+
     /// Accumulator columns of this call in the group's state row; `index` is its position among the calls, `argument` the type of its input column.
     /// Sums are exact: 128 bits for integers (as decimal(38,0)), 256 for decimals; float sums keep the compensation, count NaN and infinities apart and carry what is beyond the range.
     /// A call with a multiset has none. `None`: the function does not take the type.
@@ -67,6 +92,8 @@ impl AggCall {
                 DataType::Boolean => vec![int("true"), int("false")],
                 _ => return None,
             },
+            AggFunction::OrderedSet(_) => Vec::new(),
+            AggFunction::CoMoment(_) => vec![field("sums", DataType::Binary, false), int("count"), int("not_finite")],
         };
         Some(if self.multiset.is_some() { Vec::new() } else { fields })
     }
@@ -83,13 +110,60 @@ pub enum AggFunction {
     Max,
     BoolAnd,
     BoolOr,
+    OrderedSet(#[serde(serialize_with = "needs::<16, _, _>")] OrderedSetCall),
+    /// `regr_sxy` of the argument and this column, both doubles.
+    CoMoment(#[serde(serialize_with = "needs::<16, _, _>")] usize),
+}
+
+/// A function of a group's values in order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OrderedSetCall {
+    /// Which.
+    pub kind: OrderedSetKind,
+    /// WITHIN GROUP (ORDER BY .. DESC).
+    pub descending: bool,
+}
+
+/// The ordered-set aggregates. A fraction is the bits of a double between 0 and 1.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum OrderedSetKind {
+    /// `mode()`.
+    Mode,
+    /// `percentile_disc(fraction)`.
+    Discrete(u64),
+    /// `percentile_cont(fraction)` of doubles.
+    Continuous(u64),
+}
+
+impl AggFunction {
+    /// Its name in SQL.
+    pub fn name(self) -> &'static str {
+        match self {
+            AggFunction::Count => "count",
+            AggFunction::Sum => "sum",
+            AggFunction::Avg => "avg",
+            AggFunction::Min => "min",
+            AggFunction::Max => "max",
+            AggFunction::BoolAnd => "bool_and",
+            AggFunction::BoolOr => "bool_or",
+            AggFunction::OrderedSet(OrderedSetCall { kind: OrderedSetKind::Mode, .. }) => "mode",
+            AggFunction::OrderedSet(OrderedSetCall { kind: OrderedSetKind::Discrete(_), .. }) => "percentile_disc",
+            AggFunction::OrderedSet(OrderedSetCall { kind: OrderedSetKind::Continuous(_), .. }) => "percentile_cont",
+            AggFunction::CoMoment(_) => "regr_sxy",
+        }
+    }
+
+    /// Whether its multiset, if it has one, is kept in order.
+    pub fn reads_order(self) -> bool {
+        matches!(self, AggFunction::Min | AggFunction::Max | AggFunction::OrderedSet(_))
+    }
 }
 
 impl AggNode {
     /// Its state tables, with what each is for.
     pub fn state_tables(&self) -> Vec<(&'static str, TableId)> {
-        let values = self.calls.iter().filter_map(|c| c.multiset).map(|t| ("values table", t));
-        std::iter::once(("state table", self.state)).chain(values).collect()
+        let values: std::collections::BTreeSet<TableId> = self.calls.iter().filter_map(|c| c.multiset).collect();
+        std::iter::once(("state table", self.state)).chain(values.into_iter().map(|t| ("values table", t))).collect()
     }
 
     pub(super) fn ids_mut(&mut self, visit: &mut dyn FnMut(Id<'_>)) {

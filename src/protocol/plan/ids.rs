@@ -49,6 +49,7 @@ impl Head {
             Head::DynamicFilter(filter) => filter.ids_mut(visit),
             Head::TemporalJoin(join) => join.ids_mut(visit),
             Head::Capture(capture) => capture.ids_mut(visit),
+            Head::IndexJoin(join) => join.ids_mut(visit),
         }
     }
 
@@ -60,7 +61,17 @@ impl Head {
 
 fn tables_of(walk: impl FnOnce(&mut dyn FnMut(Id<'_>))) -> Vec<TableId> {
     let mut tables = Vec::new();
-    walk(&mut |id| tables.extend(if let Id::Table(table) = id { Some(*table) } else { None }));
+    walk(&mut |id| {
+        tables.extend(
+            if let Id::Table(table) = id
+                && !tables.contains(table)
+            {
+                Some(*table)
+            } else {
+                None
+            },
+        )
+    });
     tables
 }
 
@@ -91,6 +102,7 @@ impl NodeKind {
             }
             NodeKind::DynamicFilter(filter) => filter.ids_mut(visit),
             NodeKind::AsOfJoin(join) => join.rows.ids_mut(visit),
+            NodeKind::PartialAgg(_) => {}
             NodeKind::RowId | NodeKind::Filter { .. } | NodeKind::Project { .. } | NodeKind::Expand(_) | NodeKind::Unnest(_) => {}
         }
     }

@@ -1,7 +1,7 @@
 //! Joins.
 
-use super::Expr;
 use super::ids::Id;
+use super::{Expr, NodeKind};
 use arrow::datatypes::SchemaRef;
 use eddyline_types::{EdgeId, TableId};
 use serde::{Deserialize, Serialize};
@@ -38,6 +38,73 @@ pub struct JoinSide {
     pub append_only: bool,
     /// Rows of this side: its columns, then `_weight int64`; keyed by join key, then stream key (or all columns).
     pub state: TableId,
+}
+
+/// One half of a join that reads stored tables instead of keeping its inputs: it looks up the rows of port 0 in a table at each barrier.
+///
+/// With A the streamed input and B the other, one half gives dA x B as it is after the epoch, the other dB x A as it was before.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IndexJoinNode {
+    /// The rows to look up, and the stream of the table: A's changes, or B's barriers.
+    pub edges: [EdgeId; 2],
+    /// The left and the right input.
+    pub sides: [IndexJoinSide; 2],
+    /// Which of them is in the table.
+    pub stored: usize,
+    /// The table.
+    pub table: IndexJoinTable,
+    /// The table's columns that are that side's `schema`.
+    pub columns: Vec<usize>,
+    /// LEFT JOIN. The left side is A, and the right side has one row for each key at most.
+    pub is_outer: bool,
+    /// As in [`JoinNode`].
+    pub residual: Option<Expr>,
+    /// As in [`JoinNode`].
+    pub output: Vec<usize>,
+}
+
+/// One input of an index join.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IndexJoinSide {
+    /// Of its rows as they arrive or are read.
+    pub schema: SchemaRef,
+    /// The filters and projections that they go through, each with the schema of its output.
+    pub steps: Vec<(NodeKind, SchemaRef)>,
+    /// The join key after those, in the order of the table's key.
+    pub keys: Vec<usize>,
+}
+
+/// Where one half of an index join looks rows up. Tables of other jobs have their final numbers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum IndexJoinTable {
+    /// B: another job's table.
+    Current(TableId),
+    /// A: another job's table, as far as it was backfilled. `progress` has rows `(vnode int32 key, position binary)`: the greatest table key streamed.
+    Backfilled {
+        #[allow(missing_docs)]
+        table: TableId,
+        #[allow(missing_docs)]
+        progress: TableId,
+    },
+    /// A: no table has it in the order of the join key, so this operator writes one.
+    Private(TableId),
+}
+
+impl IndexJoinNode {
+    /// The table that it shares with another job.
+    pub fn shared_table(&self) -> Option<TableId> {
+        match self.table {
+            IndexJoinTable::Current(table) | IndexJoinTable::Backfilled { table, .. } => Some(table),
+            IndexJoinTable::Private(_) => None,
+        }
+    }
+
+    pub(super) fn ids_mut(&mut self, visit: &mut dyn FnMut(Id<'_>)) {
+        self.edges.iter_mut().for_each(|edge| visit(Id::Edge(edge)));
+        if let IndexJoinTable::Backfilled { progress: table, .. } | IndexJoinTable::Private(table) = &mut self.table {
+            visit(Id::Table(table));
+        }
+    }
 }
 
 /// Join types.

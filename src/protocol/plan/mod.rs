@@ -16,10 +16,10 @@ mod rows;
 mod sink;
 mod time;
 
-pub use agg::{AggCall, AggFunction, AggNode};
+pub use agg::{AggCall, AggFunction, AggNode, OrderedSetCall, OrderedSetKind, PartialAggNode};
 pub use capture::CaptureNode;
 pub use ids::NextIds;
-pub use join::{JoinKind, JoinNode, JoinSide};
+pub use join::{IndexJoinNode, IndexJoinSide, IndexJoinTable, JoinKind, JoinNode, JoinSide};
 pub use materialize::{MaterializeMode, MaterializeNode};
 pub use ordered::{GroupAggNode, OrderedRows, Rank, TopNode, WindowNode};
 pub use recursion::{RecursionNode, RecursionStep, StepKind};
@@ -127,6 +127,8 @@ pub enum Head {
     TemporalJoin(#[serde(serialize_with = "needs::<13, _, _>")] Box<TemporalJoinNode>),
     /// The changes of a table in another database.
     Capture(#[serde(serialize_with = "needs::<14, _, _>")] Box<CaptureNode>),
+    /// Half of a join over shared tables.
+    IndexJoin(#[serde(serialize_with = "needs::<16, _, _>")] Box<IndexJoinNode>),
 }
 
 /// One operator of a chain.
@@ -176,6 +178,8 @@ pub enum NodeKind {
     DynamicFilter(#[serde(serialize_with = "needs::<13, _, _>")] Box<DynamicFilterNode>),
     /// ASOF JOIN.
     AsOfJoin(#[serde(serialize_with = "needs::<13, _, _>")] Box<AsOfNode>),
+    /// Sums up rows by group before an exchange.
+    PartialAgg(#[serde(serialize_with = "needs::<16, _, _>")] Box<PartialAggNode>),
 }
 
 impl NodeKind {
@@ -199,6 +203,7 @@ impl NodeKind {
             NodeKind::DynamicFilter(node) if matches!(node.bound, FilterBound::Watermark(_)) => "EmitOnClose",
             NodeKind::DynamicFilter(_) => "DynamicFilter",
             NodeKind::AsOfJoin(_) => "AsOfJoin",
+            NodeKind::PartialAgg(_) => "PartialAgg",
         }
     }
 }
@@ -216,6 +221,7 @@ impl Head {
             Head::DynamicFilter(_) => "DynamicFilter",
             Head::TemporalJoin(_) => "TemporalJoin",
             Head::Capture(_) => "Capture",
+            Head::IndexJoin(_) => "IndexJoin",
         }
     }
 
@@ -224,6 +230,7 @@ impl Head {
         match self {
             Head::Backfill { table, .. } => Some(*table),
             Head::TemporalJoin(join) => Some(join.table),
+            Head::IndexJoin(join) => join.shared_table(),
             _ => None,
         }
     }

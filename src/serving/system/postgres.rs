@@ -137,10 +137,9 @@ fn relkind(kind: RelationKind) -> &'static str {
 /// What psql and drivers may see as relations: everything but those that are being created, functions, subscriptions and enum types.
 pub(super) fn visible(catalog: &Catalog) -> impl Iterator<Item = &Arc<Relation>> {
     let is_shown = |kind| !matches!(kind, RelationKind::Function | RelationKind::Subscription);
-    catalog
-        .relations
-        .values()
-        .filter(move |r| catalog.is_visible(r.id) && is_shown(r.kind) && (r.kind != RelationKind::Type || catalog.labels(r.id).is_none()))
+    catalog.relations.values().filter(move |r| {
+        catalog.is_visible(r.id) && !r.is_retired() && is_shown(r.kind) && (r.kind != RelationKind::Type || catalog.labels(r.id).is_none())
+    })
 }
 
 pub(super) fn shown(relation: &Relation) -> impl Iterator<Item = (usize, &ColumnDef)> {

@@ -42,7 +42,7 @@ pub struct DmlRequest<'a> {
     pub kind: DmlKind,
     /// INSERT: the new rows, all columns in storage order but the hidden row id. DELETE: the stored rows. UPDATE: the stored rows followed by the new ones.
     pub rows: &'a BoundQuery,
-    /// A shorter way to `rows`: the key that they come from (`None`: one row without columns), and expressions over its columns and the parameters.
+    /// A shorter way to `rows`: the key that they come from (`None`: one row without columns), and expressions over its columns, the parameters and `now()`.
     pub short: Option<(Option<PointRead<'a>>, &'a [CompiledExpr])>,
     /// Values of `$1`, `$2`, ...
     pub parameters: &'a [ArrayRef],
@@ -125,6 +125,8 @@ async fn short_rows(
     let repeated = UInt32Array::from(vec![0; rows]);
     columns
         .extend(request.parameters.iter().map(|p| arrow::compute::take(p, &repeated, None)).collect::<std::result::Result<Vec<_>, _>>()?);
+    let now = arrow::array::TimestampMicrosecondArray::from_value(eddyline_env::clock::unix_micros() as i64, rows);
+    columns.push(Arc::new(now.with_timezone("UTC")));
     let fields: Vec<Field> = columns.iter().enumerate().map(|(i, c)| Field::new(format!("c{i}"), c.data_type().clone(), true)).collect();
     let options = arrow::array::RecordBatchOptions::new().with_row_count(Some(rows));
     let input = RecordBatch::try_new_with_options(Arc::new(Schema::new(fields)), columns, &options)?;

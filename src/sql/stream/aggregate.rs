@@ -8,7 +8,8 @@ use datafusion::logical_expr::expr::{AggregateFunction, GroupingSet};
 use datafusion::logical_expr::{Aggregate, Expr as Logical, ExprSchemable, lit};
 use eddyline_expr::encode::{column_name, encode_positional};
 use eddyline_expr::errors::from_datafusion;
-use eddyline_protocol::plan::{AggFunction, Expr};
+use eddyline_protocol::codec::PACKED;
+use eddyline_protocol::plan::{AggFunction, Expr, OrderedSetCall, OrderedSetKind};
 use eddyline_types::{Error, Result};
 
 /// The columns below an aggregate: group expressions, arguments and filters, each once.
@@ -73,8 +74,8 @@ impl Lower<'_> {
         // The total of grouping sets needs a column to have its row.
         let (is_padded, padding) = (sets.is_some() && functions.is_empty(), [FieldRef::new(Field::new("", DataType::Int64, false))]);
         let fields = if is_padded { &padding } else { &aggregate.schema.fields()[shown..] };
-        let calls = if functions.iter().all(|f| kind(f).is_some()) {
-            let call = |f: &&AggregateFunction| Ok(call(f, &mut below)?.moved(shift));
+        let calls = if functions.iter().all(|f| kind(f).is_some() || self.catalog.codec >= PACKED && statistic(f).is_some()) {
+            let call = |f: &&AggregateFunction| Ok(call(f, &mut below)?.mapped(|column| column + shift));
             let count = Call { function: AggFunction::Count, argument: None, distinct: false, filter: None };
             Calls::Hash(if is_padded { vec![count] } else { functions.iter().map(call).collect::<Result<_>>()? })
         } else {
@@ -256,18 +257,22 @@ pub(crate) fn agg_plan(input: StreamPlan, groups: usize, constants: &[usize], ca
 /// `count(DISTINCT x)`, for people.
 pub(crate) fn call_name(call: &Call, input: &StreamPlan) -> String {
     let name = |c: usize| input.schema.get(c).map_or("?", |f| crate::bind_output_name(f.name()));
-    let function = match call.function {
-        AggFunction::Count => "count",
-        AggFunction::Sum => "sum",
-        AggFunction::Avg => "avg",
-        AggFunction::Min => "min",
-        AggFunction::Max => "max",
-        AggFunction::BoolAnd => "bool_and",
-        AggFunction::BoolOr => "bool_or",
+    let second = match call.function {
+        AggFunction::CoMoment(other) => format!(", {}", name(other)),
+        AggFunction::OrderedSet(OrderedSetCall { kind, descending }) => {
+            let order = if descending { " DESC" } else { "" };
+            match kind {
+                OrderedSetKind::Mode => order.to_owned(),
+                OrderedSetKind::Discrete(fraction) | OrderedSetKind::Continuous(fraction) => {
+                    format!("{order}, {}", f64::from_bits(fraction))
+                }
+            }
+        }
+        _ => String::new(),
     };
     let distinct = if call.distinct { "DISTINCT " } else { "" };
     let filter = call.filter.map_or(String::new(), |f| format!(" FILTER ({})", name(f)));
-    format!("{function}({distinct}{}){filter}", call.argument.map_or("*", name))
+    format!("{}({distinct}{}{second}){filter}", call.function.name(), call.argument.map_or("*", name))
 }
 
 fn unalias(expr: &Logical) -> &Logical {
@@ -294,7 +299,29 @@ fn kind(function: &AggregateFunction) -> Option<AggFunction> {
     }
 }
 
+/// The same for those that need a recent codec. The second column of `regr_sxy` is left open.
+fn statistic(function: &AggregateFunction) -> Option<AggFunction> {
+    let descending = function.params.order_by.first().is_some_and(|key| !key.asc);
+    let kind = match (function.func.name(), function.params.args.as_slice()) {
+        _ if function.params.distinct => return None,
+        ("regr_sxy", [_, _]) => return Some(AggFunction::CoMoment(0)),
+        ("mode", [_]) => OrderedSetKind::Mode,
+        ("percentile_disc", [_, Logical::Literal(ScalarValue::Float64(Some(share)), _)]) => OrderedSetKind::Discrete(share.to_bits()),
+        ("eddy_interpolated", [_, Logical::Literal(ScalarValue::Float64(Some(share)), _)]) => OrderedSetKind::Continuous(share.to_bits()),
+        _ => return None,
+    };
+    Some(AggFunction::OrderedSet(OrderedSetCall { kind, descending }))
+}
+
 fn call(function: &AggregateFunction, below: &mut Below<'_>) -> Result<Call> {
+    if let Some(mut kind) = statistic(function) {
+        let argument = Some(below.add(&function.params.args[0])?);
+        if let AggFunction::CoMoment(other) = &mut kind {
+            *other = below.add(&function.params.args[1])?;
+        }
+        let filter = function.params.filter.as_deref().map(|filter| below.add(filter)).transpose()?;
+        return Ok(Call { function: kind, argument, distinct: false, filter });
+    }
     let name = function.func.name();
     let kind = kind(function).ok_or_else(|| Error::internal(format!("{name}() has no incremental form")))?;
     let params = &function.params;

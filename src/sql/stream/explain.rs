@@ -1,6 +1,7 @@
 //! EXPLAIN: the logical plan, the stream plan with keys and distribution, the fragments with their state tables.
 
 use super::aggregate::call_name;
+use super::index_join::IndexJoinOp;
 use super::ordered::Order;
 use super::plan::{Dist, JoinOp, Op, StreamPlan};
 use super::recursion::{Step, StepOp};
@@ -154,6 +155,7 @@ fn node(plan: &StreamPlan, depth: usize, lines: &mut Vec<String>) {
             format!("HashAgg {}{group}{closes}", if calls.is_empty() { "distinct".to_string() } else { calls.join(", ") })
         }
         Op::Join(j) => join(j, plan),
+        Op::IndexJoin(op) => index_join(op, plan),
         Op::Recursive { name } => format!("Recursive {name}"),
         Op::Recursion { distinct, steps } => recursion(*distinct, steps),
         Op::GroupAgg { group, calls } => {
@@ -253,6 +255,7 @@ fn growth(table: &TableDesc, graph: &FragmentGraph) -> String {
     let of_fragment = |fragment: &Fragment| match &fragment.head {
         Head::Source { offsets, .. } if *offsets == table.id => Some("bounded by the splits"),
         Head::Backfill { progress, .. } if *progress == table.id => Some("bounded"),
+        Head::IndexJoin(join) if join.shared_table().is_some() && fragment.head.tables() == [table.id] => Some("bounded"),
         _ => fragment.chain.iter().find(|node| node.kind.tables().contains(&table.id)).and_then(|node| of_node(&node.kind)),
     };
     if table.key.is_empty() { "bounded" } else { graph.fragments.iter().find_map(of_fragment).unwrap_or("unbounded") }.to_owned()
@@ -292,6 +295,14 @@ fn join(join: &JoinOp, plan: &StreamPlan) -> String {
     format!("HashJoin {kind} on {}{residual} -> {}", keys.join(" and "), output.join(", "))
 }
 
+fn index_join(op: &IndexJoinOp, plan: &StreamPlan) -> String {
+    let shared: Vec<String> =
+        op.streamed.iter().chain([&op.current]).map(|input| format!("{} {}", input.relation.kind.name(), input.relation.name)).collect();
+    let residual = op.join.residual.as_ref().map_or(String::new(), |r| format!(" where {}", r.text));
+    let kind = if op.join.kind == JoinKind::Left { "left" } else { "inner" };
+    format!("IndexJoin {kind}, shares {}{residual} -> {}", shared.join(" and "), names(plan, &Vec::from_iter(0..plan.schema.len())))
+}
+
 fn recursion(distinct: bool, steps: &[Step]) -> String {
     let line = steps.iter().map(|s| match &s.kind {
         StepOp::Linear(NodeKind::Filter { predicate }) => format!("Filter {}", predicate.text),
@@ -316,7 +327,9 @@ fn fragments(graph: &FragmentGraph, catalog: &Catalog, lines: &mut Vec<String>) 
             let state = match &node.kind {
                 NodeKind::HashAgg(agg) => {
                     let tables: Vec<String> = agg.state_tables().iter().map(|(what, id)| format!("{what} {id}")).collect();
-                    format!("  [{}{}]", tables.join(", "), if agg.append_only { "; append only" } else { "" })
+                    let readers = graph.edges.iter().filter(|edge| edge.from == EdgeFrom::Fragment(fragment.id)).count();
+                    let shared = if readers > 1 { format!("; shared by {readers} readers") } else { String::new() };
+                    format!("  [{}{}{shared}]", tables.join(", "), if agg.append_only { "; append only" } else { "" })
                 }
                 NodeKind::GroupAgg(agg) => format!("  [rows table {}]", agg.rows.state),
                 NodeKind::Top(top) => format!("  [rows table {}{}]", top.rows.state, if top.append_only { "; append only" } else { "" }),
@@ -326,7 +339,7 @@ fn fragments(graph: &FragmentGraph, catalog: &Catalog, lines: &mut Vec<String>) 
                 }
                 NodeKind::Materialize(m) => format!("  [table {}; {:?}]", m.table, m.mode),
                 NodeKind::RowId | NodeKind::Filter { .. } | NodeKind::Project { .. } => String::new(),
-                NodeKind::Expand(_) | NodeKind::Unnest(_) | NodeKind::DeriveWatermarks(_) => String::new(),
+                NodeKind::Expand(_) | NodeKind::Unnest(_) | NodeKind::DeriveWatermarks(_) | NodeKind::PartialAgg(_) => String::new(),
                 NodeKind::Watermark(_) | NodeKind::LateRows(_) | NodeKind::DynamicFilter(_) | NodeKind::AsOfJoin(_) => {
                     node.kind.tables().iter().map(|table| format!("  [state table {table}]")).collect()
                 }
@@ -382,6 +395,15 @@ fn head(head: &Head, catalog: &Catalog) -> String {
         Head::TemporalJoin(join) => {
             let state = join.emitted.as_ref().map_or(String::new(), |(_, table)| format!("  [state table {table}]"));
             format!("TemporalJoin of edge {} with {}{state}", join.edges[0], relation_name(catalog, join.upstream))
+        }
+        Head::IndexJoin(join) => {
+            let shared = join.shared_table().and_then(|table| catalog.table(table)).map(|table| relation_name(catalog, table.job.into()));
+            let state: String = head.tables().iter().map(|table| format!("  [state table {table}]")).collect();
+            format!(
+                "IndexJoin of edge {} with {}{state}",
+                join.edges[0],
+                shared.map_or("its own copy".into(), |name| format!("{name} (shared)"))
+            )
         }
         Head::Receive { edges } if edges.is_empty() => "Receive nothing".to_string(),
         Head::Receive { edges } => format!("Receive edges {}", edges.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")),

@@ -4,17 +4,16 @@
 //! within the graph; the materialised table has [`MAIN_TABLE`], the errors table [`ERRORS_TABLE`].
 
 use super::ordered::{Order, TopOp};
-use super::plan::{Call, Dist, JoinOp, Op, StreamPlan, column_expr};
+use super::plan::{Dist, JoinOp, Op, StreamPlan, column_expr};
 use super::recursion::{Step, StepOp};
-use super::time::bounds::closing_bound;
 use super::{ERRORS_TABLE, MAIN_TABLE};
 use crate::statement::NEW_RELATION;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use eddyline_expr::aggregates;
 use eddyline_expr::windows::CompiledWindow;
 use eddyline_protocol::plan::{
-    AggCall, AggNode, AsOfNode, ExpandNode, Expiry, GroupAggNode, JoinNode, JoinSide, MaterializeMode, MaterializeNode, OrderedRows,
-    Parallelism, RecursionNode, RecursionStep, StepKind, TopNode, WindowNode,
+    AsOfNode, ExpandNode, Expiry, GroupAggNode, JoinNode, JoinSide, MaterializeMode, MaterializeNode, OrderedRows, Parallelism,
+    RecursionNode, RecursionStep, StepKind, TopNode, WindowNode,
 };
 use eddyline_protocol::report::{ERRORS_KEY, errors_schema};
 use eddyline_protocol::table::KeyColumn;
@@ -57,12 +56,34 @@ pub(crate) struct Builder {
     pub expiries: Vec<Expiry>,
     /// The fragments of inputs that were built first, by the origins of their watermarks.
     pub origins: BTreeMap<u32, FragmentId>,
+    /// Whether aggregates may have two phases and share their state: every node must know the plans of a recent codec.
+    pub shares_work: bool,
+    /// The aggregates that occur several times, by [`super::sharing::fingerprint`], and the fragment of each once it is built.
+    pub repeated: BTreeMap<String, Option<FragmentId>>,
 }
 
 impl Builder {
     pub(crate) fn new(relation: &Relation) -> Self {
-        let (fragments, edges, tables, expiries, origins) = Default::default();
-        Builder { name: relation.name.clone(), fragments, edges, tables, next: [1, 1, 1, 3], expiries, origins }
+        let (fragments, edges, tables, expiries, origins, repeated) = Default::default();
+        Builder {
+            name: relation.name.clone(),
+            fragments,
+            edges,
+            tables,
+            next: [1, 1, 1, 3],
+            expiries,
+            origins,
+            shares_work: false,
+            repeated,
+        }
+    }
+
+    /// A builder for the tree of a query, with all that the cluster's codec allows.
+    pub(crate) fn for_query(relation: &Relation, tree: &StreamPlan, codec: u8) -> Self {
+        match codec >= eddyline_protocol::codec::PACKED {
+            true => Builder { shares_work: true, repeated: super::sharing::repeated(tree), ..Builder::new(relation) },
+            false => Builder::new(relation),
+        }
     }
 
     fn number(&mut self, kind: usize) -> u32 {
@@ -148,12 +169,23 @@ impl Builder {
             let inner = self.feed(&plan.inputs[0])?;
             return Ok(Feed { from: inner.from, columns: columns.iter().map(|c| inner.columns[*c]).collect() });
         }
-        let open = self.open(plan)?;
-        Ok(Feed { from: self.close(open), columns: (0..plan.schema.len()).collect() })
+        let from = match self.shared_fragment(plan)? {
+            Some(fragment) => fragment,
+            None => self.open(plan).map(|open| self.close(open))?,
+        };
+        Ok(Feed { from, columns: (0..plan.schema.len()).collect() })
     }
 
     /// The fragment whose chain ends with the plan's node.
     pub(crate) fn open(&mut self, plan: &StreamPlan) -> Result<Open> {
+        let Some(from) = self.shared_fragment(plan)? else { return self.open_node(plan) };
+        self.begin(plan.arrow_schema(), Parallelism::Single, |builder, id| {
+            let edge = builder.edge(EdgeFrom::Fragment(from), id, (0..plan.schema.len()).collect(), Dispatch::NoShuffle);
+            Ok((Head::Receive { edges: vec![edge] }, Some(Parallelism::SameAs(edge))))
+        })
+    }
+
+    pub(crate) fn open_node(&mut self, plan: &StreamPlan) -> Result<Open> {
         let schema = plan.arrow_schema();
         match &plan.op {
             Op::Source { relation, row_id } => self.open_source(relation, *row_id, schema),
@@ -167,10 +199,7 @@ impl Builder {
                 let exprs = columns.iter().map(|c| column_expr(*c, &input[*c])).collect::<Result<_>>()?;
                 self.chain(plan, NodeKind::Project { exprs })
             }
-            Op::Agg { group, calls, .. } => {
-                let node = AggNode { closes: closing_bound(plan), ..self.agg(plan, group, calls)? };
-                self.chain(plan, NodeKind::HashAgg(Box::new(node)))
-            }
+            Op::Agg { group, calls, .. } => self.open_aggregate(plan, group, calls),
             Op::GroupAgg { group, calls } => {
                 // What is wrong with a constant argument is the statement's error.
                 let input = plan.inputs[0].arrow_schema();
@@ -209,6 +238,7 @@ impl Builder {
                 self.open_receive(feeds, dispatch(hash), parallelism, schema)
             }
             Op::Join(join) => self.open_join(plan, join),
+            Op::IndexJoin(join) => self.open_index_join(plan, join),
             Op::AsOf(join) => {
                 let rows = OrderedRows { peers: join.rows.partition.len() + 2, ..self.ordered(plan, "asof", &join.rows) };
                 self.chain(
@@ -234,7 +264,13 @@ impl Builder {
         Ok(open)
     }
 
-    fn open_receive(&mut self, feeds: Vec<Feed>, dispatch: Dispatch, parallelism: Parallelism, schema: SchemaRef) -> Result<Open> {
+    pub(crate) fn open_receive(
+        &mut self,
+        feeds: Vec<Feed>,
+        dispatch: Dispatch,
+        parallelism: Parallelism,
+        schema: SchemaRef,
+    ) -> Result<Open> {
         self.begin(schema, parallelism, |b, id| {
             let edges = feeds.into_iter().map(|f| b.edge(EdgeFrom::Fragment(f.from), id, f.columns, dispatch.clone())).collect();
             Ok((Head::Receive { edges }, None))
@@ -267,46 +303,6 @@ impl Builder {
             let edge = b.edge(EdgeFrom::Relation(upstream), id, all, Dispatch::NoShuffle);
             Ok((Head::Backfill { edge, upstream, table, columns, progress }, Some(Parallelism::SameAs(edge))))
         })
-    }
-
-    fn agg(&mut self, plan: &StreamPlan, group: &[usize], calls: &[Call]) -> Result<AggNode> {
-        let input = &plan.inputs[0];
-        let distribution = match &plan.dist {
-            Dist::Hash(hash) => hash.len(),
-            Dist::Single | Dist::Any => 0,
-        };
-        let groups: Vec<Field> = group.iter().map(|g| input.schema[*g].clone()).collect();
-        let key: Vec<usize> = (0..group.len()).collect();
-        let mut fields = groups.clone();
-        fields.push(Field::new("_count", DataType::Int64, false));
-        let mut nodes = Vec::new();
-        for (index, call) in calls.iter().enumerate() {
-            let argument = call.argument.map(|a| &input.schema[a]);
-            let multiset = match argument {
-                Some(value) if call.keeps_values(input.append_only) => {
-                    let mut fields = groups.clone();
-                    fields.push(value.clone().with_name("value"));
-                    fields.push(Field::new("_weight", DataType::Int64, false));
-                    Some(self.table("agg_values", fields, (0..=group.len()).collect(), distribution))
-                }
-                _ => None,
-            };
-            let node = AggCall {
-                function: call.function,
-                argument: call.argument,
-                distinct: call.distinct,
-                filter: call.filter,
-                output: plan.schema[group.len() + index].data_type().clone(),
-                multiset,
-            };
-            fields.extend(node.state_fields(index, argument.map(|f| f.data_type())).ok_or_else(|| {
-                let shown = argument.map_or("*".to_string(), |f| eddyline_expr::pg_types::name(f.data_type()));
-                Error::unsupported(format!("{:?}({shown}) in a materialized view or sink is not supported", call.function).to_lowercase())
-            })?);
-            nodes.push(node);
-        }
-        let state = self.table("agg", fields, key, distribution);
-        Ok(AggNode { group: group.to_vec(), calls: nodes, append_only: input.append_only, state, closes: None })
     }
 
     /// The state of rows in order: the input's columns and how often each row is there.
@@ -410,7 +406,7 @@ pub(crate) fn dispatch(hash: &[usize]) -> Dispatch {
 }
 
 /// The job of a materialised view: the tree, spread by its key, and the table.
-pub(crate) fn view_job(tree: StreamPlan, names: &[String], relation: &Relation) -> Result<Job> {
+pub(crate) fn view_job(tree: StreamPlan, names: &[String], relation: &Relation, codec: u8) -> Result<Job> {
     let visible = names.len();
     // Hidden columns that are no part of the key are of no use here.
     let mut kept: Vec<usize> = (0..visible).collect();
@@ -439,7 +435,7 @@ pub(crate) fn view_job(tree: StreamPlan, names: &[String], relation: &Relation) 
         taken.push(name.clone());
         *field = field.clone().with_name(name);
     }
-    let mut builder = Builder::new(relation);
+    let mut builder = Builder::for_query(relation, &tree, codec);
     let mut open = builder.open_tree(&tree)?;
     let watermarked = builder.publish_watermarks(&mut open, &tree, visible);
     let mut fields = tree.schema.clone();

@@ -100,7 +100,7 @@ impl Lower<'_> {
             schema.push(field.clone().with_name(name).with_nullable(field.is_nullable() || padded));
         }
         let null_equal = join.null_equality == NullEquality::NullEqualsNull;
-        Ok(join_plan(left, right, kind, null_equal, residual, output, schema, key))
+        Ok(self.over_index(join_plan(left, right, kind, null_equal, residual, output, schema, key)))
     }
 
     /// Rows of the left side by whether they match. Where equal keys decide, the other side's distinct keys will do.

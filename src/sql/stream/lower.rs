@@ -33,8 +33,10 @@ pub(crate) struct Lower<'a> {
     pub closes: bool,
     /// Watermarks numbered so far.
     pub origins: u32,
-    /// The tables and indexes that temporal joins read.
+    /// The tables and indexes that temporal joins and index joins read.
     pub lookups: Vec<ObjectId>,
+    /// Whether joins may read existing indexes.
+    pub shares_indexes: bool,
 }
 
 impl Lower<'_> {

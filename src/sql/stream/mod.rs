@@ -10,12 +10,16 @@ pub(crate) mod aggregate;
 pub(crate) mod capture;
 pub(crate) mod explain;
 pub(crate) mod fragment;
-pub(crate) mod join;
+pub(crate) mod hash_agg;
+mod index_join;
+mod join;
 pub(crate) mod lower;
 pub(crate) mod optimize;
 pub(crate) mod ordered;
+mod panes;
 pub(crate) mod plan;
 pub(crate) mod recursion;
+mod sharing;
 pub(crate) mod sink;
 pub(crate) mod table;
 pub(crate) mod time;
@@ -60,10 +64,19 @@ pub(crate) fn plan_query(binder: &Binder<'_>, planned: Planned, relation: &Relat
     };
     let need_key = target.as_ref().is_none_or(|t| t.needs_key());
     let closes = binder.parsed.tree.emits_on_close();
+    let is_allowed = binder.context.settings.get("streaming_enable_delta_join").is_none_or(|setting| setting == "on");
+    let shares_indexes = is_allowed && binder.context.catalog.codec >= eddyline_protocol::codec::PACKED;
     let mut lower = |plan: LogicalPlan| {
         let logical = optimize::optimize(plan).map_err(|e| binder.failure(e))?;
         notices.clear();
-        let mut lower = lower::Lower { catalog: binder.context.catalog, notices: &mut notices, closes, origins: 0, lookups: Vec::new() };
+        let mut lower = lower::Lower {
+            catalog: binder.context.catalog,
+            notices: &mut notices,
+            closes,
+            origins: 0,
+            lookups: Vec::new(),
+            shares_indexes,
+        };
         let mut tree = lower.lower(&logical, need_key).and_then(|tree| lower.closed(tree))?;
         binder.reads.borrow_mut().extend(lower.lookups);
         time::inputs::group_inputs(&mut tree);
@@ -77,12 +90,12 @@ pub(crate) fn plan_query(binder: &Binder<'_>, planned: Planned, relation: &Relat
         time::filter::check_closed(&tree)?;
     }
     let job = match target {
-        None => fragment::view_job(tree, &names, relation)?,
+        None => fragment::view_job(tree, &names, relation, binder.context.catalog.codec)?,
         Some(target) => {
             if target.is_ambiguous(&tree)? {
                 (logical, tree) = lower(target.one_row_per_key(planned.plan)?)?;
             }
-            target.job(&tree, relation)?
+            target.job(&tree, relation, binder.context.catalog.codec)?
         }
     };
     let fragment::Job { graph, columns, key, append_only, watermarked, tree } = job;

@@ -1,5 +1,6 @@
 //! Our operators as a tree, before it is cut into fragments.
 
+use super::index_join::IndexJoinOp;
 use super::ordered::{AsOfOp, Order, TopOp};
 use super::recursion::Step;
 use super::time::filter::FilterOp;
@@ -87,6 +88,7 @@ pub(crate) enum Op {
         reach: FrameReach,
     },
     Join(Box<JoinOp>),
+    IndexJoin(Box<IndexJoinOp>),
     /// The left rows of the input, each with columns of its match.
     AsOf(AsOfOp),
     TemporalJoin(Box<TemporalOp>),
@@ -123,12 +125,14 @@ pub(crate) struct Call {
 impl Call {
     /// Whether it keeps every distinct value of a group.
     pub(crate) fn keeps_values(&self, append_only: bool) -> bool {
-        self.argument.is_some() && (self.distinct || matches!(self.function, AggFunction::Min | AggFunction::Max) && !append_only)
+        let is_ordered_set = matches!(self.function, AggFunction::OrderedSet(_));
+        self.argument.is_some() && (self.distinct || is_ordered_set || self.function.reads_order() && !append_only)
     }
 
-    /// The call over columns that stand `by` further.
-    pub(crate) fn moved(self, by: usize) -> Call {
-        Call { argument: self.argument.map(|a| a + by), filter: self.filter.map(|f| f + by), ..self }
+    /// The call over other columns.
+    pub(crate) fn mapped(&self, mut column: impl FnMut(usize) -> usize) -> Call {
+        let function = if let AggFunction::CoMoment(other) = self.function { AggFunction::CoMoment(column(other)) } else { self.function };
+        Call { function, argument: self.argument.map(&mut column), distinct: self.distinct, filter: self.filter.map(column) }
     }
 }
 
@@ -172,6 +176,10 @@ impl StreamPlan {
             Op::Join(mut join) => {
                 join.output = columns.iter().map(|c| join.output[*c]).collect();
                 (Op::Join(join), self.inputs)
+            }
+            Op::IndexJoin(mut op) => {
+                op.join.output = columns.iter().map(|c| op.join.output[*c]).collect();
+                (Op::IndexJoin(op), self.inputs)
             }
             op => {
                 let input = StreamPlan { op, ..self };

@@ -92,8 +92,8 @@ impl<'a> Target<'a> {
     }
 
     /// The job.
-    pub(crate) fn job(&self, tree: &StreamPlan, relation: &Relation) -> Result<Job> {
-        let mut builder = Builder::new(relation);
+    pub(crate) fn job(&self, tree: &StreamPlan, relation: &Relation, codec: u8) -> Result<Job> {
+        let mut builder = Builder::for_query(relation, tree, codec);
         let append_only = tree.append_only;
         if self.is_blackhole() {
             let tree = tree.clone().select((0..self.visible).collect());

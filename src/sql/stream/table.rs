@@ -184,7 +184,7 @@ pub(crate) fn plan_index(index: &Relation, table: &Arc<Relation>, of: &Index) ->
         rows = project_plan(rows, exprs, vec![None; key.len()], fields, false)?;
     }
     let (names, first): (Vec<String>, _) = (rows.schema.iter().map(|field| field.name().clone()).collect(), key[0]);
-    let mut job = view_job(StreamPlan { key: Some(key), ..rows }.exchange(vec![first]), &names, index)?;
+    let mut job = view_job(StreamPlan { key: Some(key), ..rows }.exchange(vec![first]), &names, index, 0)?;
     job.graph.expiries = retention(table).into_iter().collect();
     Ok(job)
 }

@@ -220,6 +220,7 @@ pub(crate) fn check_graph(graph: &eddyline_protocol::FragmentGraph) {
                 NodeKind::Watermark(_) | NodeKind::LateRows(_) | NodeKind::DeriveWatermarks(_) | NodeKind::DynamicFilter(_) => {
                     assert_eq!(types(&node.schema), types(&schema));
                 }
+                NodeKind::PartialAgg(agg) => assert!(agg.calls.iter().all(|call| call.multiset.is_none())),
                 NodeKind::RowId | NodeKind::Sink { .. } => {}
             }
             schema = node.schema.clone();

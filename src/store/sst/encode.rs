@@ -1,9 +1,10 @@
-//! Blocks to and from Arrow IPC messages.
+//! Blocks to and from bytes: [`packed`] where the format and the columns allow it, else Arrow IPC.
 //!
-//! A block is one encapsulated IPC RecordBatch message: `_key`, then `_epoch` and `_tombstone` if it needs them, then the table's columns.
+//! An IPC block is one encapsulated IPC RecordBatch message: `_key`, then `_epoch` and `_tombstone` if it needs them, then the table's columns.
 //! Keys of one length are stored as FixedSizeBinary: offsets would only repeat that length, and they compress badly.
 
-use super::format::{BlockEntry, HAS_EPOCHS, HAS_TOMBSTONES, Part, crc};
+use super::format::{BlockEntry, HAS_EPOCHS, HAS_TOMBSTONES, IS_PACKED, Part, crc};
+use super::packed::{self, Packer};
 use crate::block::{self, Block, Epochs};
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, BooleanArray, FixedSizeBinaryArray, UInt64Array};
 use arrow::buffer::{Buffer, OffsetBuffer};
@@ -20,34 +21,34 @@ pub(crate) struct BlockEncoder {
     options: IpcWriteOptions,
     generator: IpcDataGenerator,
     context: IpcWriteContext,
+    packer: Option<Packer>,
 }
 
 impl BlockEncoder {
-    pub(crate) fn new() -> Result<Self> {
+    pub(crate) fn new(packs: bool) -> Result<Self> {
         let options = IpcWriteOptions::try_new(8, false, MetadataVersion::V5)?.try_with_compression(Some(CompressionType::LZ4_FRAME))?;
-        Ok(BlockEncoder { options, generator: IpcDataGenerator::default(), context: Default::default() })
+        Ok(BlockEncoder {
+            options,
+            generator: IpcDataGenerator::default(),
+            context: Default::default(),
+            packer: packs.then(Packer::default),
+        })
     }
 
     /// Appends the block to `out`; the entry tells where it is. The block is not empty.
     pub(crate) fn encode(&mut self, block: &Block, out: &mut Vec<u8>) -> Result<BlockEntry> {
         let start = out.len();
         let key_len = common_key_length(&block.keys);
-        let mut flags = 0;
-        let mut columns: Vec<ArrayRef> = Vec::with_capacity(block.rows.num_columns() + 3);
-        columns.push(stored_keys(&block.keys, key_len)?);
-        if let Epochs::Each(epochs) = &block.epochs {
-            flags |= HAS_EPOCHS;
-            columns.push(Arc::new(UInt64Array::new(epochs.clone(), None)));
-        }
-        if let Some(tombstones) = &block.tombstones {
-            flags |= HAS_TOMBSTONES;
-            columns.push(Arc::new(BooleanArray::new(tombstones.clone(), None)));
-        }
-        columns.extend(block.rows.columns().iter().cloned());
-        let schema = stored_schema(block.rows.schema().as_ref(), key_len, flags);
-        let batch = block::batch(schema, columns, block.len())?;
-        let (_, encoded) = self.generator.encode(&batch, &mut DictionaryTracker::new(false), &self.options, &mut self.context)?;
-        let (metadata_len, _) = write_message(&mut *out, encoded, &self.options)?;
+        let mut flags = if matches!(block.epochs, Epochs::Each(_)) { HAS_EPOCHS } else { 0 };
+        flags |= if block.tombstones.is_some() { HAS_TOMBSTONES } else { 0 };
+        let metadata_len = match self.packer.as_mut().filter(|_| packed::is_flat(block.rows.schema_ref())) {
+            Some(packer) => {
+                flags |= IS_PACKED;
+                packer.encode(block, key_len as usize, out);
+                0
+            }
+            None => self.message(block, key_len, flags, out)?,
+        };
         let bytes = &out[start..];
         Ok(BlockEntry {
             part: Part { offset: start as u64, len: bytes.len() as u32, crc: crc(bytes) },
@@ -58,10 +59,30 @@ impl BlockEncoder {
             epochs: block.epoch_range(),
         })
     }
+
+    /// Appends an IPC message; returns the length of its metadata.
+    fn message(&mut self, block: &Block, key_len: u32, flags: u8, out: &mut Vec<u8>) -> Result<usize> {
+        let mut columns: Vec<ArrayRef> = Vec::with_capacity(block.rows.num_columns() + 3);
+        columns.push(stored_keys(&block.keys, key_len)?);
+        if let Epochs::Each(epochs) = &block.epochs {
+            columns.push(Arc::new(UInt64Array::new(epochs.clone(), None)));
+        }
+        if let Some(tombstones) = &block.tombstones {
+            columns.push(Arc::new(BooleanArray::new(tombstones.clone(), None)));
+        }
+        columns.extend(block.rows.columns().iter().cloned());
+        let schema = stored_schema(block.rows.schema().as_ref(), key_len, flags);
+        let batch = block::batch(schema, columns, block.len())?;
+        let (_, encoded) = self.generator.encode(&batch, &mut DictionaryTracker::new(false), &self.options, &mut self.context)?;
+        Ok(write_message(&mut *out, encoded, &self.options)?.0)
+    }
 }
 
 /// Decodes a block whose checksum was verified. `columns`: positions in the table's schema, or all. The error says what is wrong.
 pub(crate) fn decode(entry: &BlockEntry, schema: &SchemaRef, columns: Option<&[usize]>, bytes: Bytes) -> Result<Block, String> {
+    if entry.flags & IS_PACKED != 0 {
+        return packed::decode(entry, schema, columns, &bytes);
+    }
     let stored = stored_schema(schema, entry.key_len, entry.flags);
     let leading = stored.fields().len() - schema.fields().len();
     let mut decoder = FileDecoder::new(stored, MetadataVersion::V5);

@@ -6,8 +6,8 @@ use eddyline_types::{Epoch, TableId};
 
 /// The last eight bytes of a file.
 pub(crate) const MAGIC: [u8; 8] = *b"EDDYSST\n";
-/// Written into every file; a reader refuses others by name.
-pub(crate) const VERSION: u32 = 1;
+/// The newest version; a reader refuses higher ones by name. Version 1 has no packed blocks.
+pub(crate) const VERSION: u32 = 2;
 /// Bytes of the tail: footer length, footer checksum, version, magic.
 pub(crate) const TAIL: usize = 4 + 4 + 4 + 8;
 
@@ -42,7 +42,7 @@ pub(crate) struct BlockEntry {
     pub rows: u32,
     /// Length of all keys if they have one length (then the key column is FixedSizeBinary), else 0.
     pub key_len: u32,
-    /// [`HAS_EPOCHS`] and [`HAS_TOMBSTONES`].
+    /// [`HAS_EPOCHS`], [`HAS_TOMBSTONES`] and [`IS_PACKED`].
     pub flags: u8,
     /// Smallest and largest epoch; equal if the block has no epoch column.
     pub epochs: (Epoch, Epoch),
@@ -52,6 +52,8 @@ pub(crate) struct BlockEntry {
 pub(crate) const HAS_EPOCHS: u8 = 1;
 /// The block has a `_tombstone` column.
 pub(crate) const HAS_TOMBSTONES: u8 = 2;
+/// The block is packed, and no Arrow IPC message.
+pub(crate) const IS_PACKED: u8 = 4;
 
 /// The index of a section.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -70,7 +72,7 @@ pub(crate) fn crc(bytes: &[u8]) -> u32 {
 }
 
 /// Encodes the footer and the tail.
-pub(crate) fn encode_footer(sections: &[SectionEntry]) -> Vec<u8> {
+pub(crate) fn encode_footer(sections: &[SectionEntry], version: u32) -> Vec<u8> {
     let mut out = vec![];
     put_u32(&mut out, sections.len() as u32);
     for section in sections {
@@ -86,7 +88,7 @@ pub(crate) fn encode_footer(sections: &[SectionEntry]) -> Vec<u8> {
     let (len, sum) = (out.len() as u32, crc(&out));
     put_u32(&mut out, len);
     put_u32(&mut out, sum);
-    put_u32(&mut out, VERSION);
+    put_u32(&mut out, version);
     out.extend_from_slice(&MAGIC);
     out
 }
@@ -101,7 +103,7 @@ pub(crate) fn decode_tail(tail: &[u8]) -> Result<(u32, u32), String> {
     if version > VERSION {
         return Err(format!("it {} (format version {version}; this release reads {VERSION})", eddyline_protocol::codec::NEWER));
     }
-    if version != VERSION {
+    if version == 0 {
         return Err(format!("format version {version} is not known (this program reads {VERSION})"));
     }
     Ok((len, sum))
@@ -168,7 +170,7 @@ impl Index {
     }
 }
 
-fn put_u32(out: &mut Vec<u8>, value: u32) {
+pub(super) fn put_u32(out: &mut Vec<u8>, value: u32) {
     out.extend_from_slice(&value.to_le_bytes());
 }
 
@@ -187,18 +189,18 @@ fn put_part(out: &mut Vec<u8>, part: &Part) {
     put_u32(out, part.crc);
 }
 
-struct Reader<'a> {
-    bytes: &'a [u8],
+pub(super) struct Reader<'a> {
+    pub bytes: &'a [u8],
 }
 
 impl<'a> Reader<'a> {
-    fn take(&mut self, len: usize) -> Result<&'a [u8], String> {
+    pub fn take(&mut self, len: usize) -> Result<&'a [u8], String> {
         let (taken, rest) = self.bytes.split_at_checked(len).ok_or("it ends too early")?;
         self.bytes = rest;
         Ok(taken)
     }
 
-    fn u8(&mut self) -> Result<u8, String> {
+    pub fn u8(&mut self) -> Result<u8, String> {
         Ok(self.take(1)?[0])
     }
 
@@ -210,7 +212,7 @@ impl<'a> Reader<'a> {
         Ok(u64::from_le_bytes(self.take(8)?.try_into().expect("eight bytes")))
     }
 
-    fn bytes(&mut self) -> Result<&'a [u8], String> {
+    pub fn bytes(&mut self) -> Result<&'a [u8], String> {
         let len = self.u32()? as usize;
         self.take(len)
     }
@@ -228,7 +230,7 @@ impl<'a> Reader<'a> {
         Ok(count)
     }
 
-    fn end(&self) -> Result<(), String> {
+    pub fn end(&self) -> Result<(), String> {
         if self.bytes.is_empty() { Ok(()) } else { Err("it has bytes left over".into()) }
     }
 }
@@ -247,7 +249,7 @@ mod tests {
 
     #[test]
     fn footers_and_indexes_come_back_and_cut_ones_are_errors() {
-        let bytes = encode_footer(&sections());
+        let bytes = encode_footer(&sections(), VERSION);
         let (footer, tail) = bytes.split_at(bytes.len() - TAIL);
         assert_eq!(decode_tail(tail).unwrap(), (footer.len() as u32, crc(footer)));
         assert_eq!(decode_footer(footer).unwrap(), sections());
@@ -272,7 +274,7 @@ mod tests {
 
     #[test]
     fn another_version_is_named() {
-        let mut bytes = encode_footer(&[]);
+        let mut bytes = encode_footer(&[], VERSION);
         let at = bytes.len() - 12;
         bytes[at] = 77;
         assert!(decode_tail(&bytes[bytes.len() - TAIL..]).unwrap_err().contains("77"));

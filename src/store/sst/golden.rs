@@ -17,8 +17,8 @@ use std::ops::Bound;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-fn path() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/data/sst-v1.sst")
+fn path(version: u32) -> PathBuf {
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(format!("tests/data/sst-v{version}.sst"))
 }
 
 /// Table 3: keys of one length, one epoch, a column of every kind. Table 8: keys of many lengths, many versions, tombstones.
@@ -60,9 +60,18 @@ fn blocks() -> Vec<(TableId, Block)> {
     vec![(TableId(3), first), (TableId(8), second)]
 }
 
-fn build() -> (Bytes, SstInfo) {
-    let mut builder = SstBuilder::new(64).unwrap();
-    for (table, block) in blocks() {
+/// Table 9, since version 2: the flat columns of table 3, repeated until they compress.
+fn flat() -> Block {
+    let wide = blocks().remove(0).1;
+    let rows =
+        arrow::compute::concat_batches(&wide.rows.schema(), vec![&wide.rows; 40]).unwrap().project(&[0, 1, 2, 3, 4, 5, 6, 7, 8]).unwrap();
+    Block { keys: BinaryArray::from_iter_values((0..120u64).map(u64::to_be_bytes)), rows, ..wide }
+}
+
+fn build(version: u32) -> (Bytes, SstInfo) {
+    let sizes = crate::upload::Sizes { block_bytes: if version == 1 { 64 } else { 4096 }, file_bytes: 1 << 20, packs: version > 1 };
+    let mut builder = SstBuilder::new(sizes).unwrap();
+    for (table, block) in blocks().into_iter().chain((version > 1).then(|| (TableId(9), flat()))) {
         builder.start_table(table, &block.rows.schema(), None).unwrap();
         builder.add(block).unwrap();
     }
@@ -102,7 +111,13 @@ async fn values_at(file: &Arc<SstFile>, epoch: u64, reverse: bool, keep_tombston
     rows
 }
 
-async fn check(file: Arc<SstFile>) {
+async fn check(file: Arc<SstFile>, version: u32) {
+    if version > 1 {
+        let section = file.section(TableId(9)).await.unwrap().unwrap();
+        assert!(section.index.blocks.iter().all(|block| block.flags & super::format::IS_PACKED != 0));
+        let read = super::write::join(&file.blocks(TableId(9), &section, 0..section.index.blocks.len(), None).await.unwrap()).unwrap();
+        assert_eq!((read.keys, read.rows), (flat().keys, flat().rows));
+    }
     let expected = &blocks()[0].1;
     let section = file.section(TableId(3)).await.unwrap().unwrap();
     assert_eq!(section.schema, expected.rows.schema());
@@ -136,17 +151,22 @@ async fn check(file: Arc<SstFile>) {
 
 #[tokio::test]
 async fn what_is_written_is_read() {
-    let (bytes, info) = build();
-    assert_eq!((info.rows, info.tombstones, info.epochs), (8, 1, (Epoch(2), Epoch(77))));
-    check(open(bytes, info).await).await;
+    for (version, rows) in [(1, 8), (2, 128)] {
+        let (bytes, info) = build(version);
+        assert_eq!((info.rows, info.tombstones, info.epochs), (rows, 1, (Epoch(2), Epoch(77))));
+        assert_eq!(bytes[bytes.len() - 12], version as u8);
+        check(open(bytes, info).await, version).await;
+    }
 }
 
 #[tokio::test]
-async fn the_golden_file_of_version_1_opens() {
-    if std::env::var_os("EDDYLINE_BLESS").is_some() && !path().exists() {
-        std::fs::write(path(), build().0).unwrap();
+async fn the_golden_file_of_every_version_opens() {
+    for version in 1..=super::format::VERSION {
+        if std::env::var_os("EDDYLINE_BLESS").is_some() && !path(version).exists() {
+            std::fs::write(path(version), build(version).0).unwrap();
+        }
+        let bytes = Bytes::from(std::fs::read(path(version)).unwrap());
+        let info = SstInfo { size_bytes: bytes.len() as u64, ..build(version).1 };
+        check(open(bytes, info).await, version).await;
     }
-    let bytes = Bytes::from(std::fs::read(path()).unwrap());
-    let info = SstInfo { size_bytes: bytes.len() as u64, ..build().1 };
-    check(open(bytes, info).await).await;
 }

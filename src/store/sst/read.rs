@@ -3,13 +3,13 @@
 //! An error of kind `Corruption` names object, table and block. Nothing is trusted before its checksum was verified.
 
 use super::encode::{decode, decode_schema};
-use super::format::{FULL_KEY, Index, Part, SectionEntry, TAIL, crc, decode_footer, decode_tail};
-use crate::block::Block;
+use super::format::{FULL_KEY, IS_PACKED, Index, Part, SectionEntry, TAIL, crc, decode_footer, decode_tail};
+use crate::block::{Block, key_prefix};
 use crate::cache::Cache;
 use crate::filter::Filter;
 use arrow::datatypes::SchemaRef;
 use bytes::Bytes;
-use eddyline_objects::Objects;
+use eddyline_objects::{LocalFile, Objects};
 use eddyline_protocol::SstInfo;
 use eddyline_types::{Error, ErrorKind, Result, SqlState, TableId};
 use std::ops::{Bound, Range};
@@ -32,6 +32,7 @@ pub(crate) struct SstFile {
     footer: OnceCell<Vec<SectionEntry>>,
     /// All of a small file: the request that brings its footer brings the rest.
     whole: OnceLock<Bytes>,
+    local: OnceCell<Option<LocalFile>>,
 }
 
 /// One table's metadata in a file.
@@ -41,25 +42,36 @@ pub(crate) struct Section {
     pub filter: Filter,
     /// Over so many first bytes of keys.
     pub prefix: Option<(usize, Filter)>,
+    /// The start of each block's last key: a search follows no pointer.
+    last_prefixes: Vec<u128>,
 }
 
 impl Section {
     pub(crate) fn memory_bytes(&self) -> usize {
         let prefix = self.prefix.as_ref().map_or(0, |(_, filter)| filter.memory_bytes());
-        self.index.memory_bytes() + self.filter.memory_bytes() + prefix + 1024
+        self.index.memory_bytes() + self.filter.memory_bytes() + prefix + size_of_val(&self.last_prefixes[..]) + 1024
     }
 
     /// The block that holds the key, if any does.
     pub(crate) fn block_of(&self, key: &[u8]) -> Option<usize> {
-        let block = self.index.first_keys.partition_point(|first| **first <= *key).checked_sub(1)?;
-        (*self.index.last_keys[block] >= *key).then_some(block)
+        Some(self.first_block_from(key)).filter(|block| self.index.first_keys.get(*block).is_some_and(|first| **first <= *key))
+    }
+
+    /// The first block that does not end before the key.
+    pub(crate) fn first_block_from(&self, key: &[u8]) -> usize {
+        let wanted = key_prefix(key);
+        let block = self.last_prefixes.partition_point(|last| *last < wanted);
+        if self.last_prefixes.get(block) != Some(&wanted) {
+            return block;
+        }
+        block + self.index.last_keys[block..].partition_point(|last| **last < *key)
     }
 
     /// The blocks that may hold keys inside the bounds.
     pub(crate) fn blocks_in(&self, low: &Bound<Vec<u8>>, high: &Bound<Vec<u8>>) -> Range<usize> {
         let start = match low {
             Bound::Unbounded => 0,
-            Bound::Included(key) => self.index.last_keys.partition_point(|last| **last < **key),
+            Bound::Included(key) => self.first_block_from(key),
             Bound::Excluded(key) => self.index.last_keys.partition_point(|last| **last <= **key),
         };
         let end = match high {
@@ -74,7 +86,15 @@ impl Section {
 impl SstFile {
     pub(crate) fn new(info: Arc<SstInfo>, objects: Objects, cache: Cache) -> Self {
         static NEXT: AtomicU64 = AtomicU64::new(0);
-        SstFile { id: NEXT.fetch_add(1, Ordering::Relaxed), info, objects, cache, footer: OnceCell::new(), whole: OnceLock::new() }
+        SstFile {
+            id: NEXT.fetch_add(1, Ordering::Relaxed),
+            info,
+            objects,
+            cache,
+            footer: OnceCell::new(),
+            whole: OnceLock::new(),
+            local: OnceCell::new(),
+        }
     }
 
     fn corrupt(&self, what: impl std::fmt::Display) -> Error {
@@ -105,6 +125,13 @@ impl SstFile {
         }
         if let Some(whole) = self.whole.get().filter(|_| !again) {
             return Ok(ranges.into_iter().map(|range| whole.slice(range.start as usize..range.end as usize)).collect());
+        }
+        if !again
+            && self.info.size_bytes > TAIL_READ
+            && let Some(file) = self.local.get_or_init(|| self.objects.open_local(&self.info.object)).await
+            && let Some(resident) = self.objects.get_resident(&self.info.object, file, &ranges)?
+        {
+            return Ok(resident);
         }
         self.objects.get_ranges(&self.info.object, self.info.size_bytes, ranges, again).await.map_err(|e| self.missing(e))
     }
@@ -178,7 +205,8 @@ impl SstFile {
             }
         }
         let filter = full.ok_or_else(|| self.corrupt(format!("table {table} has no filter")))?;
-        let section = Arc::new(Section { schema, index, filter, prefix });
+        let last_prefixes = index.last_keys.iter().map(|key| key_prefix(key)).collect();
+        let section = Arc::new(Section { schema, index, filter, prefix, last_prefixes });
         self.cache.insert_section(key, &section);
         Ok(Some(section))
     }
@@ -189,7 +217,8 @@ impl SstFile {
         for (run, pieces) in runs.iter().zip(self.pieces(table, section, &runs).await?) {
             for (number, bytes) in run.clone().zip(pieces) {
                 // A copy of its own: a buffer that is stored uncompressed would keep the whole request's bytes alive.
-                let bytes = if run.len() == 1 { bytes } else { Bytes::copy_from_slice(&bytes) };
+                let is_copied = section.index.blocks[number].flags & IS_PACKED != 0;
+                let bytes = if run.len() == 1 || is_copied { bytes } else { Bytes::copy_from_slice(&bytes) };
                 let block = Arc::new(self.decode(table, section, number, None, bytes)?);
                 self.cache.insert_block((self.id, section.index.blocks[number].part.offset), &block);
                 kept.push(block);

@@ -1,9 +1,10 @@
 //! Building a file: sections in table order, rows in key order, cut into blocks.
 
 use super::encode::{BlockEncoder, check_schema, encode_schema};
-use super::format::{FULL_KEY, Index, Part, SectionEntry, crc, encode_footer};
+use super::format::{FULL_KEY, Index, Part, SectionEntry, VERSION, crc, encode_footer};
 use crate::block::{Block, Epochs};
 use crate::filter::{self, Filter};
+use crate::upload::Sizes;
 use arrow::compute::{concat, concat_batches};
 use arrow::datatypes::SchemaRef;
 use bytes::Bytes;
@@ -16,7 +17,7 @@ const MAX_BLOCK_ROWS: usize = 8192;
 
 /// Builds one file in memory.
 pub(crate) struct SstBuilder {
-    block_size: usize,
+    sizes: Sizes,
     encoder: BlockEncoder,
     out: Vec<u8>,
     sections: Vec<SectionEntry>,
@@ -42,15 +43,15 @@ struct Section {
 }
 
 impl SstBuilder {
-    pub(crate) fn new(block_size: usize) -> Result<Self> {
-        Self::with_room(block_size, 0)
+    pub(crate) fn new(sizes: Sizes) -> Result<Self> {
+        Self::with_room(sizes, 0)
     }
 
     /// A builder of a file of about `room` bytes: so large a buffer should not grow by being copied.
-    pub(crate) fn with_room(block_size: usize, room: usize) -> Result<Self> {
+    pub(crate) fn with_room(sizes: Sizes, room: usize) -> Result<Self> {
         Ok(SstBuilder {
-            block_size,
-            encoder: BlockEncoder::new()?,
+            sizes,
+            encoder: BlockEncoder::new(sizes.packs)?,
             out: Vec::with_capacity(room),
             sections: vec![],
             tables: vec![],
@@ -88,7 +89,7 @@ impl SstBuilder {
         }
         let section = self.current.as_mut().expect("a table was started");
         let width = (block.memory_bytes() / block.len()).max(1);
-        section.block_rows = (self.block_size / width).clamp(1, MAX_BLOCK_ROWS);
+        section.block_rows = (self.sizes.block_bytes / width).clamp(1, MAX_BLOCK_ROWS);
         section.rows += block.len() as u64;
         section.pending_rows += block.len();
         section.pending.push(block);
@@ -185,7 +186,7 @@ impl SstBuilder {
     pub(crate) fn finish(mut self, object: String) -> Result<Option<(Bytes, SstInfo)>> {
         self.finish_table()?;
         let Some(epochs) = self.epochs else { return Ok(None) };
-        self.out.extend_from_slice(&encode_footer(&self.sections));
+        self.out.extend_from_slice(&encode_footer(&self.sections, if self.sizes.packs { VERSION } else { 1 }));
         let info = SstInfo {
             object,
             size_bytes: self.out.len() as u64,

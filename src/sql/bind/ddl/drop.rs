@@ -5,7 +5,7 @@ use crate::bind::Binder;
 use crate::statement::{Bound, Ddl, DdlStep};
 use eddyline_protocol::constraint::ForeignKey;
 use eddyline_protocol::rights::Object;
-use eddyline_protocol::{Relation, RelationKind};
+use eddyline_protocol::{Head, Relation, RelationKind};
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 use sqlparser::ast::{ObjectName, Spanned};
 use std::collections::BTreeSet;
@@ -50,7 +50,23 @@ pub(crate) fn bind_drop(binder: &Binder<'_>, kind: RelationKind, if_exists: bool
                 .with_hint(format!("You can drop constraint {name} on table {table} instead.")));
         }
     }
-    with_dependents(binder, kind, &named, notices, cascade)
+    let (mut catalog, mut steps) = (binder.context.catalog.clone(), Vec::new());
+    for index in named.extract_if(.., |index| is_joined(binder, index)) {
+        binder.own(&Object::Relation(index.id))?;
+        notices.push(format!("joins still read index \"{}\"; its storage is freed with the last of them", index.name));
+        steps.extend(super::rename::renaming(&mut catalog, index.id, &index.retired_name())?);
+    }
+    let mut ddl = dropping(binder, kind, &named, notices, cascade)?;
+    ddl.steps.extend(steps);
+    Ok(ddl.into())
+}
+
+/// Whether an index is read by joins that chose it by themselves. No query depends on it, so it can be dropped.
+fn is_joined(binder: &Binder<'_>, index: &Relation) -> bool {
+    let jobs = binder.context.catalog.dependents(index.id).filter_map(|reader| binder.context.catalog.jobs.get(&reader.id.into()));
+    let heads = jobs.flat_map(|job| &job.graph.fragments).map(|fragment| &fragment.head);
+    let readers: Vec<&Head> = heads.filter(|head| head.upstream_table() == index.table).collect();
+    index.index.is_some() && !index.is_retired() && !readers.is_empty() && !readers.iter().any(|head| matches!(head, Head::TemporalJoin(_)))
 }
 
 /// Drops relations, and with CASCADE what depends on them.
@@ -58,9 +74,13 @@ pub(crate) fn with_dependents(
     binder: &Binder<'_>,
     kind: RelationKind,
     named: &[Arc<Relation>],
-    mut notices: Vec<String>,
+    notices: Vec<String>,
     cascade: bool,
 ) -> Result<Bound> {
+    dropping(binder, kind, named, notices, cascade).map(Bound::from)
+}
+
+fn dropping(binder: &Binder<'_>, kind: RelationKind, named: &[Arc<Relation>], mut notices: Vec<String>, cascade: bool) -> Result<Ddl> {
     for relation in named {
         let is_schemas_owner = binder.context.catalog.owns(binder.context.user, &Object::Schema(relation.schema_name.clone()));
         if !is_schemas_owner {
@@ -82,7 +102,7 @@ pub(crate) fn with_dependents(
         [one] => notices.push(format!("drop cascades to {} {}", one.kind.name(), one.name)),
         many => notices.push(format!("drop cascades to {} other objects", many.len())),
     }
-    Ok(Ddl { notices, ..Ddl::new(format!("DROP {}", kind.name().to_uppercase()), drop_steps(binder, &order, cascade)?) }.into())
+    Ok(Ddl { notices, ..Ddl::new(format!("DROP {}", kind.name().to_uppercase()), drop_steps(binder, &order, cascade)?) })
 }
 
 /// Drops relations that are listed with their dependents, and with CASCADE the foreign keys of other tables that need them.
@@ -99,7 +119,10 @@ pub(super) fn drop_steps(binder: &Binder<'_>, order: &[Arc<Relation>], cascade: 
         (!is_kept).then(|| format!("{} {}", needed.kind.name(), needed.name))
     };
     let mut steps = constraints::without_foreign_keys(binder, cascade, lost)?;
-    steps.extend((!order.is_empty()).then(|| DdlStep::Drop { relations: order.iter().map(|r| r.id).collect(), cascade }));
+    let read = order.iter().flat_map(|relation| &relation.depends_on).filter_map(|id| catalog.relations.get(id));
+    let is_unread = |index: &&Arc<Relation>| !is_dropped(index.id) && catalog.dependents(index.id).all(|reader| is_dropped(reader.id));
+    let retired: BTreeSet<ObjectId> = read.filter(|read| read.is_retired()).filter(is_unread).map(|index| index.id).collect();
+    steps.extend((!order.is_empty()).then(|| DdlStep::Drop { relations: order.iter().map(|r| r.id).chain(retired).collect(), cascade }));
     Ok(steps)
 }
 

@@ -3,7 +3,8 @@
 use crate::bind::query::lookup;
 use crate::encode::encode_expr;
 use crate::statement::ShortRows;
-use arrow::datatypes::{DataType, Field, Schema};
+use crate::stream::time::monotone::is_now;
+use arrow::datatypes::{DataType, Field, Schema, TimeUnit};
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, DFSchema};
 use datafusion::logical_expr::{Expr, LogicalPlan, Volatility};
@@ -39,7 +40,8 @@ pub(crate) fn recognise(plan: &LogicalPlan, parameters: &[DataType], catalog: &C
     if !exprs.iter().all(is_plain) {
         return None;
     }
-    let fields: Vec<Field> = parameters.iter().enumerate().map(|(i, t)| Field::new(format!("p{}", i + 1), t.clone(), true)).collect();
+    let mut fields: Vec<Field> = parameters.iter().enumerate().map(|(i, t)| Field::new(format!("p{}", i + 1), t.clone(), true)).collect();
+    fields.push(Field::new("now", DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into())), true));
     let schema = below.join(&DFSchema::try_from_qualified_schema("__parameters", &Schema::new(fields)).ok()?).ok()?;
     let input = schema.as_arrow().clone();
     let compiled = exprs.into_iter().map(|e| {
@@ -49,6 +51,7 @@ pub(crate) fn recognise(plan: &LogicalPlan, parameters: &[DataType], catalog: &C
                     let name = p.id.replacen('$', "p", 1);
                     Transformed::yes(Expr::Column(Column::new(Some("__parameters"), name)))
                 }
+                now if is_now(now) => Transformed::yes(Expr::Column(Column::new(Some("__parameters"), "now"))),
                 _ => Transformed::no(e),
             })
         });
@@ -79,10 +82,10 @@ fn through(exprs: Vec<Expr>, below: &dyn Fn(&Column) -> Option<Expr>) -> Option<
     found.then_some(exprs)
 }
 
-/// Whether an expression gives the same whenever it is computed, from its row alone.
+/// Whether an expression gives the same whenever it is computed, from its row and the time alone.
 fn is_plain(expr: &Expr) -> bool {
     !expr.has(|e| match e {
-        Expr::ScalarFunction(f) => f.func.signature().volatility != Volatility::Immutable,
+        Expr::ScalarFunction(f) => f.func.signature().volatility != Volatility::Immutable && !is_now(e),
         Expr::ScalarSubquery(_) | Expr::Exists(_) | Expr::InSubquery(_) | Expr::SetComparison(_) | Expr::OuterReferenceColumn(..) => true,
         Expr::AggregateFunction(_) | Expr::WindowFunction(_) | Expr::Unnest(_) | Expr::GroupingSet(_) => true,
         _ => false,

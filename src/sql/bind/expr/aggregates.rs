@@ -28,16 +28,16 @@ pub(super) struct AggregateInput {
     pub distinct: bool,
     pub filter: Option<Expr>,
     pub ignores_nulls: bool,
-    order: Vec<SortExpr>,
-    window: Option<BoundWindow>,
+    pub order: Vec<SortExpr>,
+    pub window: Option<BoundWindow>,
 }
 
 impl AggregateInput {
-    fn filtered(&self, condition: Expr) -> Self {
+    pub fn filtered(&self, condition: Expr) -> Self {
         AggregateInput { filter: Some(self.filter.clone().into_iter().fold(condition, Expr::and)), ..self.clone() }
     }
 
-    fn unordered(&self) -> Self {
+    pub fn unordered(&self) -> Self {
         AggregateInput { order: Vec::new(), ..self.clone() }
     }
 }
@@ -162,7 +162,10 @@ impl QueryBinder<'_> {
             ("max_by" | "min_by", [_, _]) if input.window.is_none() => {
                 let key = order_key(self.typed(args.remove(1))?)?;
                 let order = vec![key.clone().sort(name == "min_by", false)];
-                self.primitive("first_value", args, &AggregateInput { order, ..input.filtered(key.is_not_null()) })
+                self.aggregate_of("first_value", args, &AggregateInput { order, ..input.filtered(key.is_not_null()) })
+            }
+            ("first_value" | "last_value", [_]) if self.is_maintained(input) && !input.order.is_empty() => {
+                self.outermost_value(name == "last_value", args.remove(0), input)
             }
             _ if is_statistic => self.statistic(name, args, input),
             _ => self.primitive(name, args, input),
@@ -170,7 +173,7 @@ impl QueryBinder<'_> {
     }
 
     /// One call of a function of the engine.
-    fn primitive(&mut self, name: &str, args: Vec<Typed>, input: &AggregateInput) -> Result<Typed> {
+    pub(super) fn primitive(&mut self, name: &str, args: Vec<Typed>, input: &AggregateInput) -> Result<Typed> {
         let written = types_of(&args);
         let mismatch = || unknown(name, &written);
         let function = registry::aggregate(name).ok_or_else(mismatch)?;
@@ -270,6 +273,11 @@ impl QueryBinder<'_> {
             let pairs = input.filtered(args.remove(1).expr.is_not_null());
             return self.primitive("count", args, &pairs);
         }
+        if self.is_maintained(input)
+            && let Some(result) = self.statistic_of_moments(name, &args, input)?
+        {
+            return Ok(result);
+        }
         let result = self.primitive(name, args.clone(), input)?;
         if !matches!(name, "var_pop" | "stddev_pop") || self.binder.for_view {
             return Ok(result);
@@ -354,6 +362,15 @@ impl QueryBinder<'_> {
         let is_valid = (lit(0f64)..=lit(1f64)).contains(&fraction.expr);
         if let Some(value) = fraction.expr.as_literal().filter(|value| is_single && !is_valid && !value.is_null()) {
             return Err(Error::user(SqlState::NUMERIC_OUT_OF_RANGE, format!("percentile value {value} is not between 0 and 1")));
+        }
+        if self.is_maintained(input)
+            && !ordering::needs_key(&value.ty)
+            && let Some(fractions) = super::incremental::constant_fractions(&fraction.expr)
+        {
+            let each = fractions.into_iter().map(|fraction| self.percentile(name, Typed::literal(fraction), value.clone(), input));
+            let all = each.collect::<Result<Vec<_>>>()?;
+            let (has_values, array) = (all[0].expr.clone().is_not_null(), self.array(all)?);
+            return Ok(Typed::new(when(has_values, array.expr, None), array.ty));
         }
         // The engine's functions return one value per group instead of all, which a view would store.
         if is_valid && !ordering::needs_key(&value.ty) {

@@ -8,6 +8,7 @@ mod comparisons;
 mod containers;
 mod enums;
 mod frames;
+mod incremental;
 mod literals;
 mod maps;
 mod operators;

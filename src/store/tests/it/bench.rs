@@ -59,7 +59,7 @@ struct Bench {
 
 impl Bench {
     async fn new(url: &str) -> Self {
-        let version = Arc::new(Version::default());
+        let version = Arc::new(Version::newest_format());
         let store = Store::open(Objects::open(url).unwrap(), StoreConfig::default(), version.clone()).await.unwrap();
         store.register(&desc());
         Bench { store, version }

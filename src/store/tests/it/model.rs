@@ -46,7 +46,7 @@ struct World {
 
 impl World {
     async fn new(seed: u64, fixture: Fixture, faulty: bool) -> Self {
-        let version = Arc::new(Version::default());
+        let version = Arc::new(if seed.is_multiple_of(4) { Version::default() } else { Version::newest_format() });
         let store = open(&fixture, &version, 0).await;
         World {
             rng: seeded(seed),
@@ -334,7 +334,7 @@ async fn check_read(rng: &mut SmallRng, snapshot: &Snapshot, all: &[(Vec<u8>, i6
     prefixes.dedup();
     let expected: Vec<i64> = all.iter().filter(|(key, _)| prefixes.iter().any(|p| key.starts_with(p))).map(|(_, value)| *value).collect();
     let keys = common::keys(&prefixes);
-    let got = patiently(|| snapshot.get_prefixes(TableId(table), Epoch(epoch), &keys)).await;
+    let got = patiently(|| snapshot.get_prefixes(TableId(table), Epoch(epoch), &keys, usize::MAX)).await.unwrap();
     let got = arrow::array::AsArray::as_primitive::<arrow::datatypes::Int64Type>(got.column(0)).values().to_vec();
     assert_eq!(got, expected, "rows of table {table} at {epoch} by {prefixes:?}");
 }

@@ -1,0 +1,93 @@
+//! The aggregate functions that have an incremental form. Each file has one's state, its updates, its result and the model that tests compare it with.
+//!
+//! Most are sums over weights, so order within an epoch does not matter and states add up. The others read their result from the group's values in order.
+
+mod boolean;
+mod count;
+mod exact_sum;
+mod extreme;
+mod float_sum;
+mod moments;
+mod ordered_set;
+
+use super::counts::OrderedCounts;
+use super::records::{Input, Records, RecordsMut};
+use arrow::array::ArrayRef;
+use arrow::datatypes::DataType;
+use eddyline_protocol::plan::{AggCall, AggFunction};
+use eddyline_types::Result;
+
+/// One call's accumulator: some words of each group's record.
+pub trait Aggregate: Send {
+    /// How many words.
+    fn words(&self) -> usize;
+
+    /// Folds rows into their groups. The arguments of rows that count are not NULL.
+    fn update(&mut self, records: RecordsMut<'_>, input: &Input<'_>, arguments: &[ArrayRef]) -> Result<()>;
+
+    /// The state of records, as the columns of [`AggCall::state_fields`].
+    fn state(&self, records: Records<'_>) -> Result<Vec<ArrayRef>>;
+
+    /// Adds such columns to records, and returns how many it took.
+    fn merge(&mut self, records: RecordsMut<'_>, slots: &[u32], columns: &[ArrayRef]) -> Result<usize>;
+
+    /// The result of each record. One that is out of range is NULL, and its position is pushed to `overflows`.
+    fn results(&self, records: Records<'_>, overflows: &mut Vec<usize>) -> Result<ArrayRef>;
+
+    /// Whether a group without rows may go.
+    fn is_zero(&self, words: &[u64]) -> bool {
+        words.iter().all(|word| *word == 0)
+    }
+
+    /// Completes a record before it is read. `values` are the group's, if the call keeps them in order.
+    fn settle(&mut self, _words: &mut [u64], _values: Option<&OrderedCounts>) -> Result<()> {
+        Ok(())
+    }
+
+    /// Frees memory that no record refers to. Only between epochs.
+    fn compact(&mut self, _records: RecordsMut<'_>, _evicted: bool) {}
+
+    /// Bytes of memory held besides the records.
+    fn memory_bytes(&self) -> usize {
+        0
+    }
+}
+
+/// The accumulator of a call; `None` if the function does not take the type.
+pub fn of_call(call: &AggCall, argument: Option<&DataType>) -> Result<Option<Box<dyn Aggregate>>> {
+    use AggFunction::{Avg, BoolAnd, BoolOr, CoMoment, Count, Max, Min, OrderedSet, Sum};
+    let (is_average, output) = (call.function == Avg, call.output.clone());
+    Ok(Some(match (call.function, argument) {
+        (Count, _) => Box::new(count::Count { is_row_count: argument.is_none() && call.filter.is_none() }),
+        (Sum | Avg, Some(of)) if of.is_integer() => Box::new(exact_sum::ExactSum { decimal_scale: None, is_average, output }),
+        (Sum | Avg, Some(DataType::Decimal128(_, scale) | DataType::Decimal256(_, scale))) => {
+            Box::new(exact_sum::ExactSum { decimal_scale: Some(*scale), is_average, output })
+        }
+        (Sum | Avg, Some(DataType::Float32 | DataType::Float64)) => Box::new(float_sum::FloatSum { is_average, output }),
+        (BoolAnd | BoolOr, Some(DataType::Boolean)) => Box::new(boolean::Boolean { is_or: call.function == BoolOr }),
+        (Min | Max, Some(of)) => Box::new(extreme::Extreme::new(of, call.function == Max)?),
+        (OrderedSet(set), Some(of)) => Box::new(ordered_set::OrderedSet::new(of, set)?),
+        (CoMoment(_), Some(DataType::Float64)) => Box::new(moments::CoMoment::default()),
+        (_, _) => return Ok(None),
+    }))
+}
+
+/// The result as text, computed naively from the test values of the arguments.
+#[cfg(test)]
+pub fn model(function: AggFunction, of: &DataType, rows: &[(i64, i64)]) -> String {
+    let mut values: Vec<i64> = rows.iter().map(|row| row.0).collect();
+    match of {
+        DataType::Utf8 => values.sort_by_key(|value| value.to_string()),
+        _ => values.sort_unstable(),
+    }
+    match function {
+        AggFunction::Count => count::model(&values),
+        _ if values.is_empty() => "NULL".into(),
+        AggFunction::Sum | AggFunction::Avg if of.is_floating() => float_sum::model(function == AggFunction::Avg, &values),
+        AggFunction::Sum | AggFunction::Avg => exact_sum::model(function == AggFunction::Avg, of, &values),
+        AggFunction::Min | AggFunction::Max => extreme::model(function == AggFunction::Max, of, &values),
+        AggFunction::BoolAnd | AggFunction::BoolOr => boolean::model(function == AggFunction::BoolOr, &values),
+        AggFunction::OrderedSet(set) => ordered_set::model(set, of, values),
+        AggFunction::CoMoment(_) => moments::model(rows),
+    }
+}

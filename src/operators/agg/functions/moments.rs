@@ -1,0 +1,205 @@
+//! `regr_sxy`, the sum of `(x - avg(x)) * (y - avg(y))`, from which variance, covariance, correlation and regression follow.
+//!
+//! The sums of x, y and x * y are exact, so the result does not depend on order, and an outlier that is retracted leaves nothing behind.
+
+use super::Aggregate;
+use crate::agg::records::{ByteArena, Input, Records, RecordsMut, add};
+use arrow::array::{ArrayRef, AsArray, BinaryArray, Float64Array};
+use arrow::datatypes::Float64Type;
+use eddyline_types::{Error, Result};
+use hashbrown::HashMap;
+use num_bigint::{BigInt, Sign};
+use std::sync::Arc;
+
+/// Three words: where the sums are, the count of pairs, and the count of those with NaN or an infinity.
+#[derive(Default)]
+pub struct CoMoment {
+    sums: ByteArena,
+}
+
+/// `mantissa * 2^exponent`.
+#[derive(Clone, Default)]
+struct Dyadic {
+    mantissa: BigInt,
+    exponent: i32,
+}
+
+/// A finite double as an integer and a power of two.
+fn split(value: f64) -> (i64, i32) {
+    let (biased, fraction) = ((value.to_bits() >> 52 & 0x7ff) as i32, (value.to_bits() & ((1 << 52) - 1)) as i64);
+    let magnitude = if biased == 0 { fraction } else { fraction | 1 << 52 };
+    let zeros = magnitude.trailing_zeros().min(52);
+    (if value < 0.0 { -(magnitude >> zeros) } else { magnitude >> zeros }, biased.max(1) - 1075 + zeros as i32)
+}
+
+impl Dyadic {
+    fn add(&mut self, mantissa: BigInt, exponent: i32) {
+        if self.mantissa.sign() == Sign::NoSign {
+            *self = Dyadic { mantissa, exponent };
+        } else if mantissa.sign() != Sign::NoSign {
+            let least = self.exponent.min(exponent);
+            self.mantissa <<= self.exponent - least;
+            self.mantissa += mantissa << (exponent - least);
+            self.exponent = least;
+        }
+    }
+
+    /// The nearest double to this over `divisor`.
+    fn quotient(&self, divisor: i64) -> f64 {
+        let shift = 126 - self.mantissa.bits() as i64;
+        let magnitude = self.mantissa.magnitude();
+        let top = if shift >= 0 { magnitude << shift } else { magnitude >> -shift };
+        let (top, divisor) = (u128::try_from(top).unwrap_or(0), u128::from(divisor.unsigned_abs()));
+        // The lowest bit stands for all that was cut off, which decides a tie.
+        let is_cut = top % divisor != 0 || magnitude.trailing_zeros().is_some_and(|zeros| (zeros as i64) < -shift);
+        let power = (i64::from(self.exponent) - shift).clamp(-2000, 2000) as i32;
+        let value = ((top / divisor) | u128::from(is_cut)) as f64 * 2f64.powi(power / 2) * 2f64.powi(power - power / 2);
+        if self.mantissa.sign() == Sign::Minus { -value } else { value }
+    }
+}
+
+/// The sums of x, of y and of x * y. Each is stored as its exponent (i32), a length (u32) and the mantissa in two's complement, all little-endian.
+#[derive(Default)]
+struct Sums([Dyadic; 3]);
+
+impl Sums {
+    fn add_pair(&mut self, x: f64, y: f64, weight: i64) {
+        let ((x, x_power), (y, y_power)) = (split(x), split(y));
+        self.0[0].add((i128::from(x) * i128::from(weight)).into(), x_power);
+        self.0[1].add((i128::from(y) * i128::from(weight)).into(), y_power);
+        self.0[2].add(BigInt::from(i128::from(x) * i128::from(y)) * weight, x_power + y_power);
+    }
+
+    /// Adds stored sums; no bytes stand for zeros.
+    fn add_stored(&mut self, mut bytes: &[u8]) -> Result<()> {
+        for sum in self.0.iter_mut().take(if bytes.is_empty() { 0 } else { 3 }) {
+            let parts = bytes.split_first_chunk::<4>().and_then(|(exponent, rest)| {
+                let (length, rest) = rest.split_first_chunk::<4>()?;
+                Some((i32::from_le_bytes(*exponent), rest.split_at_checked(u32::from_le_bytes(*length) as usize)?))
+            });
+            let (exponent, (mantissa, rest)) = parts.ok_or_else(|| Error::internal("the state of a statistic is cut off"))?;
+            sum.add(BigInt::from_signed_bytes_le(mantissa), exponent);
+            bytes = rest;
+        }
+        Ok(())
+    }
+
+    /// `None` if all are zero.
+    fn stored(&self) -> Option<Vec<u8>> {
+        let mut bytes = Vec::new();
+        for sum in &self.0 {
+            let zeros = sum.mantissa.trailing_zeros().unwrap_or(0);
+            let mantissa = (&sum.mantissa >> zeros).to_signed_bytes_le();
+            bytes.extend((sum.exponent + zeros as i32).to_le_bytes());
+            bytes.extend((mantissa.len() as u32).to_le_bytes());
+            bytes.extend(mantissa);
+        }
+        self.0.iter().any(|sum| sum.mantissa.sign() != Sign::NoSign).then_some(bytes)
+    }
+
+    fn co_moment(self, count: i64) -> f64 {
+        let [x, y, mut product] = self.0;
+        product.mantissa *= count;
+        product.add(-(x.mantissa * y.mantissa), x.exponent + y.exponent);
+        product.quotient(count)
+    }
+}
+
+impl CoMoment {
+    fn add_sums(&mut self, word: &mut u64, mut sums: Sums) -> Result<()> {
+        sums.add_stored(self.sums.get(*word).unwrap_or_default())?;
+        *word = sums.stored().map_or(Ok(0), |bytes| self.sums.put(&bytes))?;
+        Ok(())
+    }
+}
+
+impl Aggregate for CoMoment {
+    fn words(&self) -> usize {
+        3
+    }
+
+    fn update(&mut self, mut records: RecordsMut<'_>, input: &Input<'_>, arguments: &[ArrayRef]) -> Result<()> {
+        let [xs, ys] = [0, 1].map(|at| arguments[at].as_primitive::<Float64Type>().values());
+        let mut deltas: HashMap<usize, Sums> = HashMap::new();
+        input.each(|row, slot, weight| {
+            let words = records.of::<3>(slot);
+            add(&mut words[1], weight);
+            match xs[row].is_finite() && ys[row].is_finite() {
+                true => deltas.entry(slot).or_default().add_pair(xs[row], ys[row], weight),
+                false => add(&mut words[2], weight),
+            }
+        });
+        deltas.into_iter().try_for_each(|(slot, sums)| self.add_sums(&mut records.of::<1>(slot)[0], sums))
+    }
+
+    fn state(&self, records: Records<'_>) -> Result<Vec<ArrayRef>> {
+        let sums = BinaryArray::from_iter_values(records.iter().map(|words| self.sums.get(words[0]).unwrap_or_default()));
+        Ok(vec![Arc::new(sums), records.counts(1), records.counts(2)])
+    }
+
+    fn merge(&mut self, mut records: RecordsMut<'_>, slots: &[u32], columns: &[ArrayRef]) -> Result<usize> {
+        for (slot, stored) in slots.iter().zip(columns[0].as_binary::<i32>()) {
+            let mut sums = Sums::default();
+            sums.add_stored(stored.unwrap_or_default())?;
+            self.add_sums(&mut records.of::<1>(*slot as usize)[0], sums)?;
+        }
+        (1..3).for_each(|word| records.add_counts(slots, word, &columns[word]));
+        Ok(3)
+    }
+
+    fn results(&self, records: Records<'_>, overflows: &mut Vec<usize>) -> Result<ArrayRef> {
+        let result = |(position, words): (usize, &[u64])| {
+            let (count, mut sums) = (words[1] as i64, Sums::default());
+            if count <= 0 || words[2] as i64 > 0 {
+                return Ok((count > 0).then_some(f64::NAN));
+            }
+            sums.add_stored(self.sums.get(words[0]).unwrap_or_default())?;
+            let value = Some(sums.co_moment(count)).filter(|value| value.is_finite());
+            overflows.extend(value.is_none().then_some(position));
+            Ok(value)
+        };
+        Ok(Arc::new(records.iter().enumerate().map(result).collect::<Result<Float64Array>>()?))
+    }
+
+    fn compact(&mut self, records: RecordsMut<'_>, evicted: bool) {
+        self.sums.compact(records, evicted);
+    }
+
+    fn memory_bytes(&self) -> usize {
+        self.sums.memory_bytes()
+    }
+}
+
+/// Test values are halves, and small enough for one rounding only.
+#[cfg(test)]
+pub fn model(pairs: &[(i64, i64)]) -> String {
+    let (count, sum) = (pairs.len() as i64, |term: fn(&(i64, i64)) -> i64| pairs.iter().map(term).sum::<i64>());
+    format!("{:?}", (count * sum(|(x, y)| x * y) - sum(|pair| pair.0) * sum(|pair| pair.1)) as f64 / (4 * count) as f64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn spread(changes: &[(f64, i64)]) -> f64 {
+        let mut stored = Vec::new();
+        for (value, weight) in changes {
+            let mut sums = Sums::default();
+            sums.add_pair(*value, *value, *weight);
+            sums.add_stored(&stored).unwrap();
+            stored = sums.stored().unwrap_or_default();
+        }
+        let mut sums = Sums::default();
+        sums.add_stored(&stored).unwrap();
+        sums.co_moment(changes.iter().map(|change| change.1).sum())
+    }
+
+    #[test]
+    fn neither_an_offset_nor_a_retracted_outlier_costs_digits() {
+        assert_eq!(spread(&[(1e15 + 4.0, 1), (1e15 + 7.0, 1), (1e15 + 13.0, 1), (1e15 + 16.0, 1)]), 90.0);
+        assert_eq!(spread(&[(f64::MAX, 1), (0.5, 1), (5e-324, 2), (-1.5, 1), (f64::MAX, -1), (5e-324, -2)]), 2.0);
+        assert_eq!(spread(&[(0.1, 3), (0.0, 1), (0.0, -1)]), 0.0);
+        assert_eq!(spread(&[(1e-150, 1), (-1e-150, 1)]), 2.0 * (1e-150 * 1e-150));
+        assert_eq!(spread(&[(1e200, 1), (-1e200, 1)]), f64::INFINITY);
+    }
+}

@@ -1,0 +1,102 @@
+//! `percentile_disc`, `percentile_cont` and `mode`: read from the group's values, in time logarithmic in their number.
+
+use super::Aggregate;
+use super::extreme::Extreme;
+use crate::agg::counts::OrderedCounts;
+use crate::agg::records::{Input, Records, RecordsMut};
+use crate::agg::value::Value;
+use arrow::array::ArrayRef;
+use arrow::datatypes::DataType;
+use eddyline_protocol::plan::{OrderedSetCall, OrderedSetKind};
+use eddyline_types::{Error, Result};
+
+/// The result, held as `min` holds its own.
+pub struct OrderedSet {
+    call: OrderedSetCall,
+    result: Extreme,
+}
+
+impl OrderedSet {
+    pub fn new(of: &DataType, call: OrderedSetCall) -> Result<Self> {
+        Ok(OrderedSet { call, result: Extreme::new(of, false)? })
+    }
+
+    fn pick(&self, values: &OrderedCounts) -> Option<Value> {
+        let count = Some(values.total()).filter(|count| *count > 0)?;
+        let nth = |rank: i64| values.nth(if self.call.descending { count - 1 - rank } else { rank });
+        match self.call.kind {
+            OrderedSetKind::Mode => values.mode(self.call.descending).cloned(),
+            OrderedSetKind::Discrete(fraction) => {
+                nth(((f64::from_bits(fraction) * count as f64).ceil() as i64).clamp(1, count) - 1).cloned()
+            }
+            OrderedSetKind::Continuous(fraction) => {
+                let rank = f64::from_bits(fraction) * (count - 1) as f64;
+                let (low, high) = (nth(rank.floor() as i64)?.as_double()?, nth(rank.ceil() as i64)?.as_double()?);
+                Some(Value::of_double(if rank.fract() == 0.0 { low } else { low + rank.fract() * (high - low) }))
+            }
+        }
+    }
+}
+
+fn without_values() -> Error {
+    Error::internal("an ordered-set aggregate has no table for its values")
+}
+
+impl Aggregate for OrderedSet {
+    fn words(&self) -> usize {
+        self.result.words()
+    }
+
+    fn update(&mut self, _records: RecordsMut<'_>, _input: &Input<'_>, _arguments: &[ArrayRef]) -> Result<()> {
+        Err(without_values())
+    }
+
+    fn state(&self, _records: Records<'_>) -> Result<Vec<ArrayRef>> {
+        Err(without_values())
+    }
+
+    fn merge(&mut self, _records: RecordsMut<'_>, _slots: &[u32], _columns: &[ArrayRef]) -> Result<usize> {
+        Err(without_values())
+    }
+
+    fn results(&self, records: Records<'_>, overflows: &mut Vec<usize>) -> Result<ArrayRef> {
+        self.result.results(records, overflows)
+    }
+
+    fn is_zero(&self, _words: &[u64]) -> bool {
+        true
+    }
+
+    fn settle(&mut self, words: &mut [u64], values: Option<&OrderedCounts>) -> Result<()> {
+        let value = self.pick(values.ok_or_else(without_values)?);
+        self.result.set(words, value.as_ref())
+    }
+
+    fn compact(&mut self, records: RecordsMut<'_>, evicted: bool) {
+        self.result.compact(records, evicted);
+    }
+
+    fn memory_bytes(&self) -> usize {
+        self.result.memory_bytes()
+    }
+}
+
+#[cfg(test)]
+pub fn model(call: OrderedSetCall, of: &DataType, mut sorted: Vec<i64>) -> String {
+    if call.descending {
+        sorted.reverse();
+    }
+    let count = sorted.len() as f64;
+    let value = match call.kind {
+        OrderedSetKind::Mode => sorted.chunk_by(|a, b| a == b).rev().max_by_key(|run| run.len()).map(|run| run[0]),
+        OrderedSetKind::Discrete(fraction) => {
+            (1..).zip(&sorted).find(|(n, _)| f64::from(*n) >= f64::from_bits(fraction) * count).map(|n| *n.1)
+        }
+        OrderedSetKind::Continuous(fraction) => {
+            let rank = f64::from_bits(fraction) * (count - 1.0);
+            let [low, high] = [rank.floor(), rank.ceil()].map(|at| sorted[at as usize] as f64 / 2.0);
+            return format!("{:?}", low + (high - low) * rank.fract());
+        }
+    };
+    crate::testing::rows::text(of, value)
+}

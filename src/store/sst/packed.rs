@@ -1,0 +1,284 @@
+//! Packed blocks, new in format 2: flat columns that decode in a few microseconds, so that a point read can afford a whole block.
+//!
+//! Of fixed-width values only the byte positions that vary are stored. LZ4 is used without frames, and only where it pays.
+
+use super::format::{BlockEntry, HAS_EPOCHS, HAS_TOMBSTONES, Reader, put_u32};
+use crate::block::{self, Block, Epochs};
+use arrow::array::{Array, ArrayData, ArrayRef, AsArray, BinaryArray, BooleanArray, GenericByteArray, make_array};
+use arrow::buffer::{BooleanBuffer, Buffer, MutableBuffer, NullBuffer, OffsetBuffer, ScalarBuffer};
+use arrow::datatypes::{ArrowNativeType, BinaryType, ByteArrayType, DataType, LargeBinaryType, LargeUtf8Type, Schema, SchemaRef, Utf8Type};
+use std::sync::Arc;
+
+const RAW: u8 = 0;
+const LZ4: u8 = 1;
+const VALUES: u8 = 0;
+const PLANES: u8 = 1;
+/// With more varying positions, transposing costs more than LZ4.
+const MAX_PLANES: usize = 16;
+/// Shorter streams are not compressed.
+const MIN_COMPRESSED: usize = 64;
+/// Blocks in which a column is not compressed after that has saved too little.
+const SKIPPED_BLOCKS: u8 = 15;
+/// LZ4 cannot compress by more than this.
+const MAX_RATIO: usize = 255;
+
+type Decoded<T> = Result<T, String>;
+
+/// Whether a table's blocks can be packed. Those with nested columns are Arrow IPC messages.
+pub(crate) fn is_flat(schema: &Schema) -> bool {
+    use DataType::{Binary, Boolean, LargeBinary, LargeUtf8, Utf8};
+    schema
+        .fields()
+        .iter()
+        .map(|field| field.data_type())
+        .all(|of| of.is_primitive() || matches!(of, Boolean | Utf8 | LargeUtf8 | Binary | LargeBinary))
+}
+
+/// Encodes the blocks of one table.
+#[derive(Default)]
+pub(crate) struct Packer {
+    /// By column: blocks until compression is tried again.
+    skips: Vec<u8>,
+    planes: Vec<u8>,
+    compressed: Vec<u8>,
+}
+
+/// The byte positions in which values differ.
+fn varying(values: &[u8], width: usize) -> Vec<usize> {
+    // Whole tiles compile to vector instructions, whatever the width is.
+    let tile = values[..width].repeat(512usize.div_ceil(width).min(values.len() / width));
+    let mut differences = vec![0u8; tile.len()];
+    for part in values.chunks(tile.len()) {
+        differences.iter_mut().zip(part).zip(&tile).for_each(|((difference, a), b)| *difference |= a ^ b);
+    }
+    (0..width).filter(|at| differences[*at..].iter().step_by(width).any(|difference| *difference != 0)).collect()
+}
+
+impl Packer {
+    /// Appends a block that is not empty; `key_len` as in [`BlockEntry`].
+    pub(crate) fn encode(&mut self, block: &Block, key_len: usize, out: &mut Vec<u8>) {
+        self.skips.resize(block.rows.num_columns() + 2, 0);
+        match key_len {
+            0 => self.variable(&block.keys, 0, out),
+            width => self.fixed(&block.keys.value_data()[block.keys.value_offsets()[0] as usize..][..width * block.len()], width, 0, out),
+        }
+        if let Epochs::Each(epochs) = &block.epochs {
+            self.fixed(epochs.inner(), size_of::<u64>(), 1, out);
+        }
+        block.tombstones.iter().for_each(|tombstones| put_bits(tombstones, out));
+        for (column, number) in block.rows.columns().iter().zip(2..) {
+            let start = out.len();
+            put_u32(out, 0);
+            self.column(column, number, out);
+            let length = (out.len() - start - 4) as u32;
+            out[start..start + 4].copy_from_slice(&length.to_le_bytes());
+        }
+    }
+
+    fn column(&mut self, column: &ArrayRef, number: usize, out: &mut Vec<u8>) {
+        let nulls = column.nulls().filter(|nulls| nulls.null_count() > 0);
+        out.push(nulls.is_some().into());
+        nulls.iter().for_each(|nulls| put_bits(nulls.inner(), out));
+        match column.data_type() {
+            DataType::Boolean => put_bits(column.as_boolean().values(), out),
+            DataType::Utf8 => self.variable(column.as_string::<i32>(), number, out),
+            DataType::LargeUtf8 => self.variable(column.as_string::<i64>(), number, out),
+            DataType::Binary => self.variable(column.as_binary::<i32>(), number, out),
+            DataType::LargeBinary => self.variable(column.as_binary::<i64>(), number, out),
+            primitive => {
+                let (data, width) = (column.to_data(), primitive.primitive_width().expect("the schema is flat"));
+                self.fixed(&data.buffers()[0][data.offset() * width..][..data.len() * width], width, number, out);
+            }
+        }
+    }
+
+    fn variable<T: ByteArrayType>(&mut self, array: &GenericByteArray<T>, number: usize, out: &mut Vec<u8>) {
+        let lengths: Vec<u32> = array.offsets().lengths().map(|length| (length as u32).to_le()).collect();
+        self.fixed(&Buffer::from_vec(lengths), size_of::<u32>(), number, out);
+        let offsets = array.value_offsets();
+        self.stream(&array.value_data()[offsets[0].as_usize()..offsets[array.len()].as_usize()], Some(number), out);
+    }
+
+    fn fixed(&mut self, values: &[u8], width: usize, number: usize, out: &mut Vec<u8>) {
+        let positions = varying(values, width);
+        if positions.len() == width || positions.len() > MAX_PLANES {
+            out.push(VALUES);
+            return self.stream(values, Some(number), out);
+        }
+        out.push(PLANES);
+        out.extend_from_slice(&values[..width]);
+        let mask = out.len();
+        out.resize(mask + width.div_ceil(8), 0);
+        let mut planes = std::mem::take(&mut self.planes);
+        planes.clear();
+        for at in &positions {
+            out[mask + at / 8] |= 1 << (at % 8);
+            planes.extend(values.chunks_exact(width).map(|value| value[*at]));
+        }
+        self.stream(&planes, (positions.len() * 2 > width).then_some(number), out);
+        self.planes = planes;
+    }
+
+    /// `column`: the one whose history decides whether LZ4 is tried; `None`: it is not.
+    fn stream(&mut self, bytes: &[u8], column: Option<usize>, out: &mut Vec<u8>) {
+        let mut stored = (RAW, bytes);
+        match column.filter(|_| bytes.len() >= MIN_COMPRESSED).map(|column| &mut self.skips[column]) {
+            None => {}
+            Some(skip @ 1..) => *skip -= 1,
+            Some(skip) => {
+                let room = lz4_flex::block::get_maximum_output_size(bytes.len()).max(self.compressed.len());
+                self.compressed.resize(room, 0);
+                match lz4_flex::block::compress_into(bytes, &mut self.compressed) {
+                    Ok(length) if length < bytes.len() / 8 * 7 => stored = (LZ4, &self.compressed[..length]),
+                    _ => *skip = SKIPPED_BLOCKS,
+                }
+            }
+        }
+        out.push(stored.0);
+        put_u32(out, stored.1.len() as u32);
+        out.extend_from_slice(stored.1);
+    }
+}
+
+fn put_bits(bits: &BooleanBuffer, out: &mut Vec<u8>) {
+    out.extend_from_slice(&bits.sliced()[..bits.len().div_ceil(8)]);
+}
+
+/// Decodes a block whose checksum was verified. `columns`: positions in the table's schema, or all. Nothing refers to `bytes` afterwards.
+pub(crate) fn decode(entry: &BlockEntry, schema: &SchemaRef, columns: Option<&[usize]>, bytes: &[u8]) -> Decoded<Block> {
+    let (mut reader, rows) = (Reader { bytes }, entry.rows as usize);
+    if rows == 0 || rows > bytes.len().saturating_mul(MAX_RATIO) {
+        return Err(format!("it cannot hold {rows} rows"));
+    }
+    let keys = match entry.key_len as usize {
+        0 => variable::<BinaryType>(&mut reader, rows, None)?,
+        width if width.saturating_mul(rows) > i32::MAX as usize => return Err("its keys are too long".into()),
+        width => BinaryArray::try_new(OffsetBuffer::from_repeated_length(width, rows), fixed(&mut reader, rows, width)?, None)
+            .map_err(|e| e.to_string())?,
+    };
+    let epochs = match entry.flags & HAS_EPOCHS {
+        0 => Epochs::Same(entry.epochs.0),
+        _ => Epochs::Each(fixed(&mut reader, rows, size_of::<u64>())?.into()),
+    };
+    let tombstones = (entry.flags & HAS_TOMBSTONES != 0).then(|| bits(&mut reader, rows)).transpose()?;
+    let stored: Vec<&[u8]> = schema.fields().iter().map(|_| reader.bytes()).collect::<Decoded<_>>()?;
+    reader.end()?;
+    let shown = columns.map_or(Ok(schema.clone()), |columns| schema.project(columns).map(Arc::new)).map_err(|e| e.to_string())?;
+    let array = |at: usize| column(stored[columns.map_or(at, |columns| columns[at])], shown.field(at).data_type(), rows);
+    let arrays = (0..shown.fields().len()).map(array).collect::<Decoded<_>>()?;
+    Ok(Block { keys, epochs, tombstones, rows: block::batch(shown, arrays, rows).map_err(|e| e.to_string())? })
+}
+
+fn column(bytes: &[u8], of: &DataType, rows: usize) -> Decoded<ArrayRef> {
+    let reader = &mut Reader { bytes };
+    let nulls = (reader.u8()? != 0).then(|| bits(reader, rows).map(NullBuffer::new)).transpose()?;
+    let array: ArrayRef = match of {
+        DataType::Boolean => Arc::new(BooleanArray::new(bits(reader, rows)?, nulls)),
+        DataType::Utf8 => Arc::new(variable::<Utf8Type>(reader, rows, nulls)?),
+        DataType::LargeUtf8 => Arc::new(variable::<LargeUtf8Type>(reader, rows, nulls)?),
+        DataType::Binary => Arc::new(variable::<BinaryType>(reader, rows, nulls)?),
+        DataType::LargeBinary => Arc::new(variable::<LargeBinaryType>(reader, rows, nulls)?),
+        other => {
+            let values = fixed(reader, rows, other.primitive_width().ok_or("a nested column is packed")?)?;
+            make_array(ArrayData::builder(of.clone()).len(rows).add_buffer(values).nulls(nulls).build().map_err(|e| e.to_string())?)
+        }
+    };
+    reader.end().map(|()| array)
+}
+
+fn bits(reader: &mut Reader<'_>, rows: usize) -> Decoded<BooleanBuffer> {
+    Ok(BooleanBuffer::new(reader.take(rows.div_ceil(8))?.into(), 0, rows))
+}
+
+fn variable<T: ByteArrayType>(reader: &mut Reader<'_>, rows: usize, nulls: Option<NullBuffer>) -> Decoded<GenericByteArray<T>> {
+    let lengths: ScalarBuffer<u32> = fixed(reader, rows, size_of::<u32>())?.into();
+    let lengths = || lengths.iter().map(|length| u32::from_le(*length) as usize);
+    let total = lengths().sum();
+    T::Offset::from_usize(total).ok_or("its values are too long")?;
+    let values = stream(reader, total)?;
+    GenericByteArray::try_new(OffsetBuffer::from_lengths(lengths()), values, nulls).map_err(|e| e.to_string())
+}
+
+fn fixed(reader: &mut Reader<'_>, rows: usize, width: usize) -> Decoded<Buffer> {
+    match reader.u8()? {
+        VALUES => return stream(reader, rows * width),
+        PLANES => {}
+        other => return Err(format!("layout {other} is not known")),
+    }
+    let (first, mask) = (reader.take(width)?, reader.take(width.div_ceil(8))?);
+    let positions = || (0..width).filter(|at| mask[at / 8] >> (at % 8) & 1 == 1);
+    let planes = stream(reader, positions().count() * rows)?;
+    let mut values = MutableBuffer::with_capacity(rows * width);
+    values.repeat_slice_n_times(first, rows);
+    for (at, plane) in positions().zip(planes.chunks_exact(rows)) {
+        values.as_slice_mut().chunks_exact_mut(width).zip(plane).for_each(|(value, byte)| value[at] = *byte);
+    }
+    Ok(values.into())
+}
+
+/// The next `length` bytes, aligned for any type.
+fn stream(reader: &mut Reader<'_>, length: usize) -> Decoded<Buffer> {
+    match (reader.u8()?, reader.bytes()?) {
+        (RAW, stored) if stored.len() == length => Ok(stored.into()),
+        (LZ4, stored) if length <= stored.len().saturating_mul(MAX_RATIO) => {
+            let mut bytes = MutableBuffer::from_len_zeroed(length);
+            let written = lz4_flex::block::decompress_into(stored, bytes.as_slice_mut()).map_err(|e| e.to_string())?;
+            if written == length { Ok(bytes.into()) } else { Err("a column is too short".into()) }
+        }
+        _ => Err("a column has another length than its rows".into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sst::encode::BlockEncoder;
+    use arrow::array::{Decimal256Array, Float64Array, Int16Array, Int64Array, LargeBinaryArray, RecordBatch, StringArray};
+    use arrow::datatypes::i256;
+    use rand::RngExt;
+
+    fn random_block(seed: u64) -> Block {
+        let mut random = eddyline_env::random::seeded(seed);
+        let (rows, shift, has_nulls) = (random.random_range(2..700), random.random_range(0..64), random.random_bool(0.5));
+        let numbers: Vec<Option<i64>> =
+            (0..rows).map(|_| Some(random.random::<i64>() >> shift).filter(|n| !has_nulls || n % 5 != 0)).collect();
+        let numbers = || numbers.iter().copied();
+        let columns: [ArrayRef; 7] = [
+            Arc::new(numbers().map(|n| n.map(i64::saturating_abs)).collect::<Int64Array>()),
+            Arc::new(numbers().map(|n| n.map(|n| n as i16)).collect::<Int16Array>()),
+            Arc::new(numbers().map(|n| n.map(|n| n as f64)).collect::<Float64Array>()),
+            Arc::new(numbers().map(|n| n.map(|n| i256::from_i128(n.unsigned_abs().into()))).collect::<Decimal256Array>()),
+            Arc::new(numbers().map(|n| n.map(|n| n % 2 == 0)).collect::<BooleanArray>()),
+            Arc::new(numbers().map(|n| n.map(|n| "äb".repeat(n.rem_euclid(200) as usize))).collect::<StringArray>()),
+            Arc::new(numbers().map(|n| n.map(i64::to_le_bytes)).collect::<LargeBinaryArray>()),
+        ];
+        let digits = random.random_range(0..30);
+        let block = Block {
+            keys: BinaryArray::from_iter_values((0..rows).map(|row| format!("{row:0digits$}"))),
+            epochs: Epochs::Each((0..rows as u64).collect()),
+            tombstones: Some((0..rows).map(|row| row % 7 == 3).collect()),
+            rows: RecordBatch::try_from_iter_with_nullable(columns.map(|column| ("c", column, true))).unwrap(),
+        };
+        let start = random.random_range(0..rows);
+        block.slice(start, random.random_range(1..=rows - start))
+    }
+
+    #[test]
+    fn slices_come_back_and_damage_is_an_error_or_other_rows() {
+        let mut encoder = BlockEncoder::new(true).unwrap();
+        for seed in 0..300 {
+            let (block, mut bytes) = (random_block(seed), Vec::new());
+            let (entry, schema) = (encoder.encode(&block, &mut bytes).unwrap(), block.rows.schema());
+            let read = decode(&entry, &schema, None, &bytes).unwrap();
+            assert_eq!((&read.keys, &read.rows, &read.tombstones), (&block.keys, &block.rows, &block.tombstones), "seed {seed}");
+            assert!((0..block.len()).all(|row| read.epoch(row) == block.epoch(row)));
+            assert_eq!(decode(&entry, &schema, Some(&[5, 0]), &bytes).unwrap().rows, block.rows.project(&[5, 0]).unwrap());
+            for at in (0..bytes.len()).step_by(bytes.len() / 20 + 1) {
+                assert!(decode(&entry, &schema, None, &bytes[..at]).is_err());
+                bytes[at] ^= 0x55;
+                assert!(decode(&entry, &schema, None, &bytes).ok().is_none_or(|other| other.len() == block.len()));
+                bytes[at] ^= 0x55;
+            }
+        }
+    }
+}

@@ -1,0 +1,10 @@
+CREATE TABLE customers (id int PRIMARY KEY, name text);
+CREATE TABLE orders (id int PRIMARY KEY, customer int, amount float8, at timestamp, is_paid boolean, price numeric(8, 2));
+CREATE INDEX by_customer ON orders (customer);
+INSERT INTO customers VALUES (1, 'a'), (2, 'b'), (3, NULL);
+INSERT INTO orders SELECT n, n % 4, n / 4.0, TIMESTAMP '2024-01-01' + n * INTERVAL '1 second', n % 3 = 0, n * 1.25 FROM generate_series(1, 200) n;
+CREATE MATERIALIZED VIEW joined AS SELECT name, count(*) AS n, sum(price) AS total FROM orders JOIN customers c ON c.id = customer GROUP BY name;
+CREATE MATERIALIZED VIEW spread AS SELECT customer, var_pop(amount), percentile_cont(0.5) WITHIN GROUP (ORDER BY amount), mode() WITHIN GROUP (ORDER BY is_paid), max_by(id, amount) AS top, count(DISTINCT id % 5) AS kinds, count(DISTINCT id % 5) FILTER (WHERE is_paid AND id < 30) AS paid FROM orders GROUP BY customer;
+CREATE MATERIALIZED VIEW windows AS SELECT window_start, count(*) FROM HOP(orders, at, INTERVAL '2 minutes', INTERVAL '3 minutes') GROUP BY 1;
+DROP INDEX by_customer;
+FLUSH;
