@@ -2,6 +2,7 @@
 
 import contextlib
 
+import psycopg
 import pytest
 from databases.servers import MySql, Postgres
 from producers.conftest import NUMBERS, Server, until
@@ -51,8 +52,12 @@ class Eddyline(Server):
     def follows(self, database, query, theirs=None):
         """Waits until a query has the rows that it has in the other database."""
         expected = sorted(database.rows(theirs or query), key=repr)
-        with contextlib.suppress(AssertionError):
-            self.expect(query, lambda rows: sorted(rows, key=repr) == expected)
+        for _ in range(3):
+            # A column may be added between the query's Parse and its Execute.
+            with contextlib.suppress(psycopg.errors.FeatureNotSupported):
+                with contextlib.suppress(AssertionError):
+                    self.expect(query, lambda rows: sorted(rows, key=repr) == expected)
+                break
         assert sorted(self.rows(query), key=repr) == expected
 
     def verified(self, table):

@@ -164,7 +164,7 @@ async fn a_file_of_a_newer_release_is_not_called_damaged() {
     for file in std::fs::read_dir(dir.path().join("store/sst")).expect("files").flatten() {
         let mut bytes = std::fs::read(file.path()).expect("read");
         let version = bytes.len() - 12;
-        bytes[version] += 1;
+        bytes[version] += 100;
         std::fs::write(file.path(), bytes).expect("written");
     }
     let server = Server::start(dir.path());

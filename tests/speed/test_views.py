@@ -14,7 +14,7 @@ TABLES = [
     "CREATE TABLE b (id INT PRIMARY KEY, g INT, v INT, x FLOAT8, y FLOAT8, s TEXT, t TIMESTAMP, n NUMERIC(10, 2))",
 ]
 INDEXES = ["CREATE INDEX a_v ON a (v)", "CREATE INDEX b_v ON b (v)", "CREATE INDEX b_sg ON b (s, g)"]
-PAIRS = "covar_pop covar_samp corr regr_sxx regr_syy regr_sxy regr_avgx regr_avgy regr_slope regr_intercept regr_r2 regr_count".split()
+PAIRS = ["covar_pop", "covar_samp", "corr", "regr_sxx", "regr_syy", "regr_sxy", "regr_avgx", "regr_avgy", "regr_slope", "regr_intercept", "regr_r2", "regr_count"]
 WITHIN = ["percentile_cont(0.3)", "percentile_disc(0.5)", "mode()", "percentile_disc(ARRAY[0, 0.25, 1])", "percentile_cont(ARRAY[0.1, 0.9])"]
 HOP = "(SELECT *, w AS window_start, w + '{1} s' AS window_end FROM a, generate_series(date_bin('{0} s', t, 'epoch'), t - '{1} s'::interval + '1 us', '-{0} s') w) a"
 COUNTED = "WITH c AS (SELECT g, window_start, count(*) AS n FROM {} GROUP BY 1, 2) SELECT c.* FROM c JOIN (SELECT window_start, max(n) m FROM c GROUP BY 1) b USING (window_start) WHERE n >= m"
@@ -34,8 +34,7 @@ VIEWS = {
         "SELECT g, count(DISTINCT v), sum(DISTINCT v) FILTER (WHERE x > 0), count(DISTINCT v) FILTER (WHERE y > 0) c, count(DISTINCT s) d FROM a GROUP BY ROLLUP (g)",
         (
             "SELECT g, max_by(s, id) a, min_by(n, id) b, first_value(t ORDER BY v DESC, id) c, last_value(x ORDER BY s NULLS FIRST, id) d FROM a GROUP BY g",
-            "SELECT g, (array_agg(s ORDER BY id DESC))[1], (array_agg(n ORDER BY id))[1], (array_agg(t ORDER BY v DESC, id))[1],"
-            " (array_agg(x ORDER BY s DESC NULLS LAST, id DESC))[1] FROM a GROUP BY g",
+            "SELECT g, (array_agg(s ORDER BY id DESC))[1], (array_agg(n ORDER BY id))[1], (array_agg(t ORDER BY v DESC, id))[1], (array_agg(x ORDER BY s DESC NULLS LAST, id DESC))[1] FROM a GROUP BY g",
         ),
     ],
     "PartialAgg\n    Project\n    Unnest": [

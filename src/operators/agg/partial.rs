@@ -52,7 +52,9 @@ impl PartialAgg {
     }
 
     fn emit(&mut self, groups: Vec<ArrayRef>, state: Vec<ArrayRef>) -> Result<()> {
-        self.output.push_back(Chunk::append_only(RecordBatch::try_new(self.schema.clone(), [groups, state].concat())?));
+        let all = Chunk::append_only(RecordBatch::try_new(self.schema.clone(), [groups, state].concat())?);
+        let rows = all.num_rows();
+        self.output.extend((0..rows).step_by(MAX_GROUPS).map(|start| all.slice(start, MAX_GROUPS.min(rows - start))));
         self.calls.compact(&mut [], true);
         Ok(())
     }

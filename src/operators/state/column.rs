@@ -14,6 +14,8 @@ use eddyline_types::{Error, Result};
 
 /// No row: gathers as NULL.
 pub const NIL: u32 = u32::MAX;
+/// Strings that are fetched together.
+const PREFETCHED: usize = 32;
 
 #[derive(Debug)]
 enum Values {
@@ -218,8 +220,12 @@ fn gather_blob(data_type: &DataType, blob: &Blob, slots: &[u32], nulls: Option<N
     let lengths = slots.iter().map(|s| if *s == NIL { 0 } else { blob.len(*s as usize) });
     let total: usize = lengths.clone().sum();
     let mut bytes = Vec::with_capacity(total);
-    for slot in slots.iter().filter(|s| **s != NIL) {
-        bytes.extend_from_slice(blob.get(*slot as usize));
+    for batch in slots.chunks(PREFETCHED) {
+        // Independent loads overlap their cache misses, which a copy's do not.
+        let mut values: [&[u8]; PREFETCHED] = [&[]; PREFETCHED];
+        values.iter_mut().zip(batch).filter(|(_, s)| **s != NIL).for_each(|(value, slot)| *value = blob.get(*slot as usize));
+        std::hint::black_box(values.iter().fold(0, |sum, value| sum ^ value.first().unwrap_or(&0) ^ value.last().unwrap_or(&0)));
+        values[..batch.len()].iter().for_each(|value| bytes.extend_from_slice(value));
     }
     let bytes = Buffer::from_vec(bytes);
     if matches!(data_type, DataType::LargeUtf8 | DataType::LargeBinary) {

@@ -52,23 +52,32 @@ fn varying_bytes(keys: &BinaryArray) -> Option<Vec<usize>> {
     if width > MAX_FIXED || !offsets.windows(2).all(|w| (w[1] - w[0]) as usize == width) {
         return None;
     }
-    let mut differ = [0u8; MAX_FIXED];
-    let first = keys.value(0);
-    for key in keys.iter().flatten() {
-        differ.iter_mut().zip(key).zip(first).for_each(|((d, a), b)| *d |= a ^ b);
+    // Whole tiles compile to vector instructions, whatever the width is.
+    let tile = keys.value(0).repeat(keys.len().min(32));
+    let mut differ = vec![0u8; tile.len()];
+    for part in keys.value_data()[offsets[0] as usize..][..width * keys.len()].chunks(tile.len().max(1)) {
+        differ.iter_mut().zip(part).zip(&tile).for_each(|((d, a), b)| *d |= a ^ b);
     }
-    Some((0..width).filter(|i| differ[*i] != 0).collect())
+    Some((0..width).filter(|i| differ[*i..].iter().step_by(width).any(|d| *d != 0)).collect())
 }
 
 /// Puts keys in order. Keys of one length are compared by the bytes in which they differ at all, which are few for numbers: up to 8 of
 /// them sort by radix, up to 16 as one integer. Other keys compare by their first 16 bytes, then as a whole.
 pub fn key_order(keys: &BinaryArray) -> KeyOrder {
     let varying = varying_bytes(keys);
-    let pack = |key: &[u8], at: &[usize]| at.iter().fold(0u128, |packed, i| packed << 8 | u128::from(key[*i]));
+    let word = |key: &[u8], at: &[usize]| at.iter().fold(0u64, |packed, i| packed << 8 | u64::from(key[*i]));
+    let pack = |key: &[u8], at: &[usize]| u128::from(word(key, &at[..8])) << (8 * (at.len() - 8)) | u128::from(word(key, &at[8..]));
     match varying {
         Some(at) if at.len() <= 8 => {
-            let packed = (0..keys.len()).map(|i| (pack(keys.value(i), &at) as u64, i as u32)).collect();
+            let packed = (0..keys.len()).map(|i| (word(keys.value(i), &at), i as u32)).collect();
             KeyOrder::new(radix_sort(packed, at.len()), |a, b| a.0 == b.0)
+        }
+        Some(at) if at.len() <= 12 => {
+            let packed = (0..keys.len()).map(|i| pack(keys.value(i), &at) << 32 | i as u128).collect();
+            let sorted = bucket_sort(packed, 8 * at.len() as u32 + 24);
+            let same = |pair: &[u128]| pair[0] >> 32 == pair[1] >> 32;
+            let repeats = sorted.windows(2).any(same).then(|| std::iter::once(false).chain(sorted.windows(2).map(same)).collect());
+            KeyOrder { rows: sorted.iter().map(|packed| *packed as u32).collect(), repeats }
         }
         Some(at) if at.len() <= 16 => {
             let mut packed: Vec<(u128, u32)> = (0..keys.len()).map(|i| (pack(keys.value(i), &at), i as u32)).collect();
@@ -88,6 +97,25 @@ pub fn key_order(keys: &BinaryArray) -> KeyOrder {
             KeyOrder::new(packed, |a, b| a.0 == b.0 && whole(a.1) == whole(b.1))
         }
     }
+}
+
+/// Sorts numbers whose highest byte is at bit `shift`: first by that, which is the vnode of a table key, so that the rest happens in the cache.
+fn bucket_sort(mut from: Vec<u128>, shift: u32) -> Vec<u128> {
+    if from.len() < 1024 || from.is_sorted() {
+        from.sort_unstable();
+        return from;
+    }
+    let (digit, mut next) = (|packed: &u128| usize::from((packed >> shift) as u8), [0usize; 256]);
+    from.iter().for_each(|packed| next[digit(packed)] += 1);
+    let mut sum = 0;
+    next.iter_mut().for_each(|count| sum += std::mem::replace(count, sum));
+    let mut to = vec![0; from.len()];
+    for packed in &from {
+        to[next[digit(packed)]] = *packed;
+        next[digit(packed)] += 1;
+    }
+    to.chunk_by_mut(|a, b| digit(a) == digit(b)).for_each(<[u128]>::sort_unstable);
+    to
 }
 
 /// Sorts by the lowest `bytes` bytes of the first part; stable.
@@ -221,9 +249,18 @@ mod tests {
     #[test]
     fn keys_of_all_shapes_are_put_in_order() {
         let mut random = eddyline_env::random::seeded(3);
-        for (most, longest, values) in
-            [(2000, 1, 3u8), (2000, 9, 255), (300, 12, 255), (2000, 40, 255), (500, 40, 2), (10, 80, 255), (0, 1, 1)]
-        {
+        for (most, longest, values) in [
+            (2000, 1, 3u8),
+            (2000, 9, 255),
+            (3000, 15, 255),
+            (3000, 15, 1),
+            (2000, 22, 255),
+            (300, 12, 255),
+            (2000, 40, 255),
+            (500, 40, 2),
+            (10, 80, 255),
+            (0, 1, 1),
+        ] {
             for fixed in [true, false] {
                 let keys: Vec<Vec<u8>> = (0..most)
                     .map(|_| {

@@ -211,7 +211,7 @@ fn percentiles_and_modes_share_the_values_of_extremes() {
 #[test]
 fn two_phases_give_the_result_of_one() {
     let columns = [("x", DataType::Float64), ("y", DataType::Float64), ("v", INT), ("k", DataType::Utf8), ("f", DataType::Boolean)];
-    for (group, append_only) in [(&[3, 4][..], false), (&[2], true), (&[], false)] {
+    for (group, append_only) in [(&[3, 2][..], false), (&[2], true), (&[], false)] {
         let mut calls = vec![
             call(AggFunction::Count, None, INT),
             call(AggFunction::CoMoment(1), Some(0), DataType::Float64),
@@ -236,7 +236,7 @@ fn groups_that_do_not_repeat_pass_the_first_phase_at_once() {
     for keys in [0..9000, 8990..9010] {
         let rows: Vec<(Row, i64)> = keys.map(|k| (vec![Some(k), Some(k % 7)], 2)).collect();
         rows.iter().for_each(|(row, weight)| *bag.entry(row.clone()).or_default() += weight);
-        driver.push(0, partial.push(0, chunk(&input, &rows)).remove(0));
+        partial.push(0, chunk(&input, &rows)).into_iter().for_each(|sums| assert!(driver.push(0, sums).is_empty()));
     }
     assert!(partial.barrier(BarrierKind::Plain).is_empty());
     driver.barrier(BarrierKind::Plain).iter().for_each(|c| accumulate(&mut output, c));
