@@ -362,7 +362,7 @@ impl Delivery {
             self.figures.handover.reject(position, record);
             kinds[versions].fill(change::SKIPPED);
         }
-        self.hub.wake(self.relation.into());
+        self.hub.wake(self.relation.into(), None);
         Changes { kinds: kinds.into(), ..changes }
     }
 
@@ -371,7 +371,7 @@ impl Delivery {
         let mut versions = self.hub.store().versions();
         while !self.figures.handover.is_recorded(self.hub.store().snapshot().committed(self.progress.id)) {
             if self.figures.handover.unrecorded() > 0 {
-                self.hub.wake(self.relation.into());
+                self.hub.wake(self.relation.into(), None);
             }
             if let Some(Err(_)) = clock::timeout(FIRST_WAIT, versions.changed()).await {
                 return std::future::pending().await;

@@ -221,9 +221,10 @@ impl Hub {
         let _ = self.events.send(event);
     }
 
-    /// Rows wait at a job.
-    pub fn wake(&self, job: JobId) {
-        self.tell(ExecutorEvent::Wake { job });
+    /// Rows wait at a job. `after`: the last barrier before them.
+    pub fn wake(&self, job: JobId, after: Option<Epoch>) {
+        let after = after.filter(|_| self.store.snapshot().version().codec >= eddyline_protocol::codec::PACKED);
+        self.tell(ExecutorEvent::Wake { job, after });
     }
 
     /// The sending end of an edge for one shard; `None` if the receiver is gone (its job was dropped in the same breath).

@@ -39,7 +39,7 @@ impl StateMemory {
         self.limit.store(bytes, Ordering::Relaxed);
     }
 
-    /// Says which limit the whole process is past, if any.
+    /// Says which limit the whole process is past or about to pass, if any.
     pub fn set_exceeded(&self, limit: Option<u64>) {
         self.exceeded.store(limit.unwrap_or(0), Ordering::Relaxed);
     }

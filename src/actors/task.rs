@@ -275,7 +275,7 @@ impl Task {
     fn enter(&mut self, rows: usize, wakes: bool) {
         if !self.woke && (rows > 0 || wakes) {
             self.woke = true;
-            self.hub.wake(self.identity.job);
+            self.hub.wake(self.identity.job, self.started.then(|| Epoch(get(&self.around.figures.epoch))));
         }
         self.entered += rows as u64;
         add(&self.around.figures.rows_in, rows as u64);

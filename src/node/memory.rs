@@ -10,6 +10,8 @@ use std::time::Duration;
 
 /// Between two looks.
 const TICK: Duration = Duration::from_millis(500);
+/// Samples per tick while the resident size changes.
+const BURST_SAMPLES: u32 = 10;
 /// The share of the limit that is aimed at.
 const AIM: f64 = 0.94;
 
@@ -21,12 +23,12 @@ pub(crate) fn state_share(limit: u64) -> u64 {
 /// Runs until it is dropped.
 pub(crate) async fn watch(worker: Worker, store: Store, limit: u64) {
     metrics::gauge!("eddyline_memory_limit_bytes").set(limit as f64);
+    let mut before = 0;
     loop {
         let state = worker.state_memory();
         let resident = resident_bytes();
         if let Some(resident) = resident {
             state.set_limit(next_share(limit, resident, state.limit()));
-            state.set_exceeded(Some(limit).filter(|limit| resident > *limit));
         }
         let parts = [
             ("process", resident.unwrap_or(0)),
@@ -37,7 +39,17 @@ pub(crate) async fn watch(worker: Worker, store: Store, limit: u64) {
         for (part, bytes) in parts {
             metrics::gauge!("eddyline_memory_bytes", "component" => part).set(bytes as f64);
         }
-        clock::sleep(TICK).await;
+        // While the process grows, it is sampled often enough to act before the limit.
+        let samples = if resident.unwrap_or(0).abs_diff(before) > limit / 256 { BURST_SAMPLES } else { 1 };
+        before = resident.unwrap_or(0);
+        let mut last = before;
+        for _ in 0..samples {
+            clock::sleep(TICK / samples).await;
+            let now = resident_bytes().unwrap_or(0);
+            let expected = now + now.saturating_sub(last) * u64::from(samples);
+            state.set_exceeded(Some(limit).filter(|limit| expected > *limit));
+            last = now;
+        }
     }
 }
 

@@ -90,7 +90,7 @@ pub struct OpContext {
     pub watermarks: Vec<Watermark>,
     /// Time has changed state or output without any input, so a checkpoint must follow.
     pub is_changed: bool,
-    /// The memory limit in bytes, while the process holds more.
+    /// The memory limit in bytes, while the process holds more or will within half a second.
     pub exceeded_memory_limit: Option<u64>,
 }
 

@@ -112,6 +112,9 @@ pub enum ExecutorEvent {
     Wake {
         /// The jobs whose sources have rows.
         job: JobId,
+        /// The last barrier before those rows.
+        #[serde(deserialize_with = "crate::codec::since::<16, _, _>", serialize_with = "crate::codec::added_in::<16, _, _>")]
+        after: Option<Epoch>,
     },
     /// An operator of a job that reads other jobs failed. Its shard still passes barriers, so the domain can continue without the job;
     /// nothing that the job writes from now on may be committed. Sent before the next `Collected`. Needs codec version 11.

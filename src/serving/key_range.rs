@@ -89,9 +89,8 @@ pub fn prefix_range(desc: &TableDesc, values: &[ScalarValue]) -> Result<KeyRange
 }
 
 /// The whole table key of the given values of all key columns.
-pub fn whole_key(desc: &TableDesc, values: &[ScalarValue]) -> Result<Vec<u8>> {
-    let owner = owner(desc, values)?.ok_or_else(|| eddyline_types::Error::internal("a key must cover the distribution"))?;
-    Ok([&owner.to_be_bytes()[..], &encode(desc, values)?].concat())
+pub fn whole_key(desc: &TableDesc, values: &[ScalarValue]) -> Result<arrow::array::BinaryArray> {
+    desc.key_codec()?.encode(&arrays(values)?, 1)
 }
 
 fn start(range: &KeyRange) -> &[u8] {
@@ -338,7 +337,7 @@ mod tests {
     }
 
     fn key(desc: &TableDesc, a: i64, b: i32) -> Vec<u8> {
-        whole_key(desc, &[ScalarValue::Int64(Some(a)), ScalarValue::Int32(Some(b))]).expect("a key")
+        whole_key(desc, &[ScalarValue::Int64(Some(a)), ScalarValue::Int32(Some(b))]).expect("a key").value(0).to_vec()
     }
 
     #[test]

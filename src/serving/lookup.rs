@@ -3,7 +3,7 @@
 use crate::key_range;
 use crate::pin::ReadPoint;
 use crate::reader::RelationReader;
-use arrow::array::{BinaryArray, RecordBatch};
+use arrow::array::RecordBatch;
 use arrow::compute::concat_batches;
 use datafusion::scalar::ScalarValue;
 use eddyline_types::{Error, ObjectId, Result};
@@ -33,8 +33,7 @@ pub async fn read(point: &ReadPoint, read: &PointRead<'_>) -> Result<RecordBatch
         return Ok(RecordBatch::new_empty(schema()?));
     }
     if read.whole_key && !reader.is_weighted() {
-        let key = key_range::whole_key(reader.desc(), &read.key)?;
-        let keys = BinaryArray::from_vec(vec![key.as_slice()]);
+        let keys = key_range::whole_key(reader.desc(), &read.key)?;
         return Ok(reader.get(&keys, read.columns).await?.1);
     }
     let range = key_range::prefix_range(reader.desc(), &read.key)?;

@@ -7,8 +7,8 @@ use crate::write::changes::{Changes, TableChanges};
 use crate::write::reads::ReadLog;
 use arrow::array::{Array, ArrayRef, BinaryArray, Int64Array, RecordBatch, RecordBatchOptions, UInt32Array};
 use arrow::compute::take;
-use arrow::datatypes::SchemaRef;
-use eddyline_protocol::{Relation, TableDesc};
+use arrow::datatypes::{FieldRef, SchemaRef};
+use eddyline_protocol::{ColumnDef, Relation, TableDesc};
 use eddyline_store::{ScanOptions, Snapshot};
 use eddyline_types::{Epoch, Error, ObjectId, Result};
 use futures::stream::{BoxStream, StreamExt};
@@ -48,7 +48,13 @@ impl RelationReader {
     pub fn new(point: &ReadPoint, id: ObjectId) -> Result<Self> {
         let epoch = point.epoch(id)?;
         let (relation, mut desc) = point.relation(id)?;
-        let schema = relation.schema();
+        let is_same = |(field, column): (&FieldRef, &ColumnDef)| {
+            (field.name(), field.data_type(), field.is_nullable()) == (&column.name, &column.data_type, column.nullable)
+                && field.metadata().is_empty()
+        };
+        let is_stored_schema =
+            desc.schema.fields().len() == relation.columns.len() && desc.schema.fields().iter().zip(&relation.columns).all(is_same);
+        let schema = if is_stored_schema { desc.schema.clone() } else { relation.schema() };
         let stored = desc.schema.fields().len();
         let weighted = stored == relation.columns.len() + 1;
         if !weighted && stored != relation.columns.len() {
@@ -59,7 +65,7 @@ impl RelationReader {
         let mut snapshot = point.holding(id).snapshot().clone();
         snapshot.know(&desc);
         // Filters name columns, and a table's plan keeps the names from before a RENAME.
-        if !weighted && desc.schema != schema {
+        if !weighted {
             desc.schema = schema.clone();
         }
         Ok(RelationReader { snapshot, epoch, relation, desc: Arc::new(desc), schema, weighted, changes, log: point.log().cloned() })

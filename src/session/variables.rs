@@ -5,7 +5,7 @@
 use eddyline_types::vnode::VNODE_COUNT;
 use eddyline_types::{Error, Result, SqlState};
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// What values a variable takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -201,6 +201,8 @@ fn spelling(name: &'static str) -> &'static str {
 pub struct Variables {
     /// Effective values by lower-case name; shared with statements that were bound with them.
     values: Arc<BTreeMap<String, String>>,
+    /// The same by hash, each also as a duration. Every statement reads a dozen of them.
+    hashed: OnceLock<foldhash::HashMap<String, (String, u64)>>,
     /// What RESET goes back to.
     initial: Arc<BTreeMap<String, String>>,
     /// Values before SET LOCAL in the running transaction.
@@ -220,6 +222,7 @@ impl Variables {
         values.insert("session_authorization".into(), user.to_owned());
         let mut variables = Variables {
             values: Arc::new(values),
+            hashed: OnceLock::new(),
             initial: Arc::default(),
             local: BTreeMap::new(),
             saved: None,
@@ -238,10 +241,20 @@ impl Variables {
         &self.values
     }
 
+    fn values_mut(&mut self) -> &mut Arc<BTreeMap<String, String>> {
+        self.hashed.take();
+        &mut self.values
+    }
+
+    fn entry(&self, name: &str) -> Option<&(String, u64)> {
+        let entry = |(name, value): (&String, &String)| (name.clone(), (value.clone(), parse_millis(value).unwrap_or(0)));
+        let hashed = self.hashed.get_or_init(|| self.values.iter().map(entry).collect());
+        hashed.get(name).or_else(|| hashed.get(canonical(name).as_str()))
+    }
+
     /// A value; `None`: there is no such variable.
     pub fn get(&self, name: &str) -> Option<&str> {
-        // Most names are asked for as they are kept, many of them with every statement.
-        self.values.get(name).or_else(|| self.values.get(canonical(name).as_str())).map(String::as_str)
+        self.entry(name).map(|(value, _)| value.as_str())
     }
 
     /// Whether a boolean variable is on.
@@ -251,7 +264,7 @@ impl Variables {
 
     /// A duration variable in milliseconds; 0: none.
     pub fn millis(&self, name: &str) -> u64 {
-        self.get(name).and_then(parse_millis).unwrap_or(0)
+        self.entry(name).map_or(0, |(_, millis)| *millis)
     }
 
     /// `streaming_parallelism`; 0: the default.
@@ -280,7 +293,7 @@ impl Variables {
         let name = canonical(name);
         let value = checked(&name, value)?;
         self.local.remove(&name);
-        Arc::make_mut(&mut self.values).insert(name, value);
+        Arc::make_mut(self.values_mut()).insert(name, value);
         Ok(())
     }
 
@@ -290,24 +303,24 @@ impl Variables {
         let value = checked(&name, value)?;
         let before = self.values.get(&name).cloned();
         self.local.entry(name.clone()).or_insert(before);
-        Arc::make_mut(&mut self.values).insert(name, value);
+        Arc::make_mut(self.values_mut()).insert(name, value);
         Ok(())
     }
 
     /// Sets a variable, or all, to what it was when the session started.
     pub fn reset(&mut self, name: Option<&str>) -> Result<()> {
         let Some(name) = name else {
-            self.values = self.initial.clone();
+            *self.values_mut() = self.initial.clone();
             self.local.clear();
             return Ok(());
         };
         let name = canonical(name);
         match self.initial.get(&name).cloned() {
             Some(value) => {
-                Arc::make_mut(&mut self.values).insert(name, value);
+                Arc::make_mut(self.values_mut()).insert(name, value);
             }
             None if name.contains('.') => {
-                Arc::make_mut(&mut self.values).remove(&name);
+                Arc::make_mut(self.values_mut()).remove(&name);
             }
             None => return Err(unknown(&name)),
         }
@@ -325,7 +338,7 @@ impl Variables {
 
     /// ROLLBACK TO SAVEPOINT.
     pub fn restore(&mut self, values: Arc<BTreeMap<String, String>>) {
-        self.values = values;
+        *self.values_mut() = values;
     }
 
     /// A transaction ends: SET LOCAL is undone, and after a rollback every SET of the transaction.
@@ -333,11 +346,13 @@ impl Variables {
         let saved = self.saved.take();
         let local = std::mem::take(&mut self.local);
         if let (false, Some(saved)) = (committed, saved) {
-            self.values = saved;
+            if !Arc::ptr_eq(&saved, &self.values) {
+                *self.values_mut() = saved;
+            }
             return;
         }
         for (name, before) in local {
-            let values = Arc::make_mut(&mut self.values);
+            let values = Arc::make_mut(self.values_mut());
             match before {
                 Some(value) => values.insert(name, value),
                 None => values.remove(&name),

@@ -86,7 +86,32 @@ impl Block {
 
     /// The first row at or after `from` whose key is `>= key` (`> key` if `after`).
     pub(crate) fn seek(&self, from: usize, key: &[u8], after: bool) -> usize {
-        let (mut low, mut high, wanted) = (from, self.len(), key_prefix(key));
+        self.bisect(from..self.len(), key, after)
+    }
+
+    /// A row shortly before the first one whose key is `>= key`, or that row. Seven probes at a time share the latency of their cache misses.
+    pub(crate) fn near(&self, key: &[u8]) -> usize {
+        let (mut low, mut step, wanted) = (0, self.len() / 8, key_prefix(key));
+        while step > 0 {
+            low += step
+                * (1..8).map(|probe| usize::from(prefix(&self.keys, (low + probe * step).min(self.len() - 1)) < wanted)).sum::<usize>();
+            (low, step) = (low.min(self.len() - 1), step / 8);
+        }
+        low
+    }
+
+    /// [`Block::seek`] for a key that is probably close to `from`.
+    pub(crate) fn gallop(&self, mut from: usize, key: &[u8]) -> usize {
+        let (mut step, wanted) = (2, key_prefix(key));
+        while from + step < self.len() && prefix(&self.keys, from + step).cmp(&wanted).then_with(|| self.key(from + step).cmp(key)).is_lt()
+        {
+            (from, step) = (from + step, step * 4);
+        }
+        self.bisect(from..self.len().min(from + step), key, false)
+    }
+
+    fn bisect(&self, rows: std::ops::Range<usize>, key: &[u8], after: bool) -> usize {
+        let (mut low, mut high, wanted) = (rows.start, rows.end, key_prefix(key));
         while low < high {
             let middle = low + (high - low) / 2;
             let order = prefix(&self.keys, middle).cmp(&wanted).then_with(|| self.key(middle).cmp(key));

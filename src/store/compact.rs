@@ -48,7 +48,9 @@ pub(crate) async fn run(inner: &Inner, levels: Arc<Levels>, task: Task) -> Resul
     delta.added.extend(task.moved.iter().map(|f| (task.level, f.as_ref().clone())));
     if !task.merged.is_empty() {
         let writer = FileWriter::Compaction(levels.version.id);
-        let (sizes, closing, hurry) = (inner.sizes(), inner.closing.clone(), inner.compactions.all_wanted());
+        // Compacted files take most point reads, each of which decodes a whole block.
+        let sizes = crate::upload::Sizes { block_bytes: inner.sizes().block_bytes / 2, ..inner.sizes() };
+        let (closing, hurry) = (inner.closing.clone(), inner.compactions.all_wanted());
         let first_keys = inner.history.first_keys();
         let files = inner
             .put_files(

@@ -44,7 +44,18 @@ impl Filter {
             return false;
         }
         let block = &self.blocks[index(hash, self.blocks.len())];
-        block.iter().zip(SALTS).all(|(word, salt)| word & bit(hash, salt) != 0)
+        block.iter().zip(SALTS).fold(0, |missing, (word, salt)| missing | (!word & bit(hash, salt))) == 0
+    }
+
+    /// The places whose hash may be there. Nothing branches on an answer, so the cache misses overlap.
+    pub(crate) fn passing(&self, mut places: Vec<u32>, hash_of: impl Fn(u32) -> u64) -> Vec<u32> {
+        let mut kept = 0;
+        for at in 0..places.len() {
+            places[kept] = places[at];
+            kept += usize::from(self.may_contain(hash_of(places[at])));
+        }
+        places.truncate(kept);
+        places
     }
 
     /// Little-endian words.

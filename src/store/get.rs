@@ -154,11 +154,11 @@ impl<'a> Lookup<'a> {
 
     /// Looks for the keys at the given places (ascending) in a block.
     fn search(&mut self, block: &Arc<Block>, places: &[u32]) {
-        let mut from = 0;
+        let mut from = places.first().map_or(0, |first| block.near(self.key(*first)));
         let mut number = None;
         for place in places {
             let key = self.key(*place);
-            from = block.seek(from, key, false);
+            from = block.gallop(from, key);
             let mut row = from;
             while row < block.len() && block.key(row) == key && block.epoch(row) > self.epoch {
                 row += 1;
@@ -202,10 +202,7 @@ impl<'a> Lookup<'a> {
         let Some(section) = part.file.section(table).await? else { return Ok(()) };
         check_schema(table, &part.file, &section, stored)?;
         let mut wanted: Vec<(usize, Vec<u32>)> = vec![];
-        for place in open {
-            if !section.filter.may_contain(self.hashes[place as usize]) {
-                continue;
-            }
+        for place in section.filter.passing(open, |place| self.hashes[place as usize]) {
             let Some(number) = section.block_of(self.key(place)) else { continue };
             match wanted.last_mut() {
                 Some((last, places)) if *last == number => places.push(place),

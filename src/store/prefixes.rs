@@ -55,7 +55,7 @@ impl Candidates<'_> {
         let mut row = 0;
         for prefix in prefixes {
             let prefix = self.prefixes.value(prefix);
-            row = block.seek(row, prefix, false);
+            row = block.gallop(if row == 0 { block.near(prefix) } else { row }, prefix);
             while row < block.len() && block.key(row).starts_with(prefix) {
                 if block.epoch(row) <= self.epoch {
                     self.rows.push((number, row));
@@ -82,14 +82,14 @@ impl Candidates<'_> {
         check_schema(table, &part.file, &section, stored)?;
         let first_keys = &section.index.first_keys;
         let mut wanted: Vec<(usize, Range<usize>)> = vec![];
-        for place in from..to {
+        let mut places: Vec<u32> = (from as u32..to as u32).collect();
+        let prefix_at = |place: u32| self.prefixes.value(place as usize);
+        if let Some((bytes, filter)) = section.prefix.as_ref().filter(|(bytes, _)| places.iter().all(|at| prefix_at(*at).len() >= *bytes)) {
+            let hashes: Vec<u64> = places.iter().map(|at| filter::hash(filter::prefix(prefix_at(*at), *bytes))).collect();
+            places = filter.passing(places, |at| hashes[at as usize - from]);
+        }
+        for place in places.into_iter().map(|place| place as usize) {
             let prefix = self.prefixes.value(place);
-            if let Some((bytes, filter)) = &section.prefix
-                && prefix.len() >= *bytes
-                && !filter.may_contain(filter::hash(filter::prefix(prefix, *bytes)))
-            {
-                continue;
-            }
             let first = section.first_block_from(prefix);
             let mut number = first;
             while first_keys.get(number).is_some_and(|first| **first <= *prefix || first.starts_with(prefix)) {

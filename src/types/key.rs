@@ -149,3 +149,14 @@ fn is_compatible(declared: &DataType, actual: &DataType) -> bool {
         _ => declared == actual,
     }
 }
+
+/// The byte positions in which values of one width differ. There is at least one value, and it is not empty.
+pub fn varying_bytes(values: &[u8], width: usize) -> Vec<usize> {
+    // Whole tiles compile to vector instructions, whatever the width is.
+    let tile = values[..width].repeat(512usize.div_ceil(width).min(values.len() / width));
+    let mut differences = vec![0u8; tile.len()];
+    for part in values.chunks(tile.len()) {
+        differences.iter_mut().zip(part).zip(&tile).for_each(|((difference, a), b)| *difference |= a ^ b);
+    }
+    (0..width).filter(|at| differences[*at..].iter().step_by(width).any(|difference| *difference != 0)).collect()
+}

@@ -1,6 +1,6 @@
 //! Keys that cost a join far more than others: one with very many rows, or one whose rows multiply.
 //!
-//! Such a key is named in an error record. Its rows are in memory together, and so is an epoch's output until it is stored. When that is what has taken the
+//! Such a key is named in an error record. Its rows are in memory together, and so is an epoch's output until it is stored. When that is about to take the
 //! process past its memory limit, the job fails and is quarantined, so that the others go on.
 
 use crate::{OpContext, row_errors};
@@ -32,7 +32,7 @@ pub type KeyOf<'a> = (&'a RecordBatch, usize, &'a [usize]);
 
 impl Skew {
     fn report(&mut self, which: usize, (rows, bytes): (u64, u64), (batch, row, columns): KeyOf<'_>, cx: &mut OpContext) -> Result<()> {
-        let is_fatal = cx.exceeded_memory_limit.is_some_and(|limit| bytes > limit / 4);
+        let is_fatal = cx.exceeded_memory_limit.is_some_and(|limit| bytes > limit / 8);
         if !is_fatal && rows < 4 * self.reported[which] {
             return Ok(());
         }

@@ -52,13 +52,8 @@ fn varying_bytes(keys: &BinaryArray) -> Option<Vec<usize>> {
     if width > MAX_FIXED || !offsets.windows(2).all(|w| (w[1] - w[0]) as usize == width) {
         return None;
     }
-    // Whole tiles compile to vector instructions, whatever the width is.
-    let tile = keys.value(0).repeat(keys.len().min(32));
-    let mut differ = vec![0u8; tile.len()];
-    for part in keys.value_data()[offsets[0] as usize..][..width * keys.len()].chunks(tile.len().max(1)) {
-        differ.iter_mut().zip(part).zip(&tile).for_each(|((d, a), b)| *d |= a ^ b);
-    }
-    Some((0..width).filter(|i| differ[*i..].iter().step_by(width).any(|d| *d != 0)).collect())
+    let values = &keys.value_data()[offsets[0] as usize..][..width * keys.len()];
+    Some(if values.is_empty() { Vec::new() } else { eddyline_types::key::varying_bytes(values, width) })
 }
 
 /// Puts keys in order. Keys of one length are compared by the bytes in which they differ at all, which are few for numbers: up to 8 of
@@ -128,7 +123,23 @@ fn radix_sort(mut from: Vec<(u64, u32)>, bytes: usize) -> Vec<(u64, u32)> {
         return from;
     }
     let mut to = vec![(0, 0); from.len()];
-    for byte in 0..bytes {
+    if from.len() < 1 << 16 || bytes < 2 {
+        radix_passes(&mut from, &mut to, 0..bytes);
+        return if bytes % 2 == 0 { from } else { to };
+    }
+    // The highest byte first, so that the other passes happen in the cache.
+    radix_passes(&mut from, &mut to, bytes - 1..bytes);
+    let mut start = 0;
+    for bucket in to.chunk_by_mut(|a, b| (a.0 ^ b.0) >> (8 * (bytes - 1)) == 0) {
+        radix_passes(bucket, &mut from[start..start + bucket.len()], 0..bytes - 1);
+        start += bucket.len();
+    }
+    if bytes % 2 == 0 { from } else { to }
+}
+
+/// Each pass moves the entries to the other slice.
+fn radix_passes<'a>(mut from: &'a mut [(u64, u32)], mut to: &'a mut [(u64, u32)], bytes: std::ops::Range<usize>) {
+    for byte in bytes {
         let digit = |e: &(u64, u32)| (e.0 >> (8 * byte)) as usize & 0xff;
         let mut next = [0usize; 256];
         from.iter().for_each(|e| next[digit(e)] += 1);
@@ -136,14 +147,13 @@ fn radix_sort(mut from: Vec<(u64, u32)>, bytes: usize) -> Vec<(u64, u32)> {
         for n in &mut next {
             sum += std::mem::replace(n, sum);
         }
-        for e in &from {
+        for e in from.iter() {
             let slot = &mut next[digit(e)];
             to[*slot] = *e;
             *slot += 1;
         }
         std::mem::swap(&mut from, &mut to);
     }
-    from
 }
 
 /// Keys at the given positions.
@@ -252,6 +262,8 @@ mod tests {
         for (most, longest, values) in [
             (2000, 1, 3u8),
             (2000, 9, 255),
+            (400_000, 3, 255),
+            (400_000, 4, 255),
             (3000, 15, 255),
             (3000, 15, 1),
             (2000, 22, 255),

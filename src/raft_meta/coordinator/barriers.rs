@@ -300,12 +300,16 @@ impl Coordinator {
         }
     }
 
-    pub(super) fn wake(&mut self, job: JobId) {
+    pub(super) fn wake(&mut self, job: JobId, after: Option<Epoch>) {
         // Statements wait for their commit: the barrier that ends their epoch had better be a checkpoint.
         let statements = self.jobs.get(&job).is_some_and(|s| s.job.graph.fragments.iter().any(|f| matches!(f.head, Head::Dml { .. })));
         let now_us = self.now.mono_us;
         if let Some(domain) = self.domain_of(job) {
             domain.idle_rounds = 0;
+            // Each table of a transaction wakes the domain. Another checkpoint would be empty, and delay the next commit.
+            let closes =
+                |c: &Collecting| c.kind == BarrierKind::Checkpoint && after.is_some_and(|after| after < c.epoch) && c.jobs.contains(&job);
+            let statements = statements && !domain.collecting.as_ref().is_some_and(closes);
             domain.requested |= statements;
             domain.eager |= statements && (now_us < domain.contended_until_us || domain.is_gated);
         }

@@ -236,7 +236,7 @@ impl Coordinator {
             ExecutorEvent::OperatorFailed { attempt, job, operator, error, .. } => {
                 self.operator_failed(attempt, job, error.context(operator))
             }
-            ExecutorEvent::Wake { job } => self.wake(job),
+            ExecutorEvent::Wake { job, after } => self.wake(job, after),
         }
     }
 

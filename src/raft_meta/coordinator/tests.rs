@@ -325,7 +325,21 @@ fn a_statement_gets_a_checkpoint_at_once() {
     let (t, d, a) = rig.table("t");
     rig.settle(d, a);
     rig.epochs.clear();
-    assert_eq!(rig.said(ExecutorEvent::Wake { job: JobId(t) }), ["inject d1 a1 e1 Checkpoint [1]"]);
+    assert_eq!(rig.said(ExecutorEvent::Wake { job: JobId(t), after: None }), ["inject d1 a1 e1 Checkpoint [1]"]);
+}
+
+#[test]
+fn rows_that_a_checkpoint_closes_ask_for_no_second_one() {
+    for is_before in [true, false] {
+        let mut rig = Rig::new();
+        let (t, d, a) = rig.table("t");
+        rig.settle(d, a);
+        rig.epochs.clear();
+        rig.said(ExecutorEvent::Wake { job: JobId(t), after: None });
+        let epoch = rig.epochs[0];
+        rig.said(ExecutorEvent::Wake { job: JobId(t), after: Some(if is_before { Epoch::ZERO } else { epoch }) });
+        assert_eq!(rig.coordinator.domains[&DomainId(d)].requested, !is_before);
+    }
 }
 
 #[test]

@@ -88,7 +88,7 @@ async fn commits_are_waited_for_and_idle_domains_are_left_alone() {
     // Rows alone bring barriers, and within the interval a checkpoint.
     executor.calls.lock().rows = 1;
     let from = executor.calls.lock().barriers.len();
-    executor.send(ExecutorEvent::Wake { job: t.into() });
+    executor.send(ExecutorEvent::Wake { job: t.into(), after: None });
     eddyline_env::clock::sleep(Duration::from_millis(1600)).await;
     let kinds: Vec<BarrierKind> = executor.calls.lock().barriers[from..].iter().map(|(b, _)| b.kind).collect();
     assert!(kinds.contains(&BarrierKind::Plain) && kinds.contains(&BarrierKind::Checkpoint), "{kinds:?}");

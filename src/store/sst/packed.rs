@@ -7,6 +7,7 @@ use crate::block::{self, Block, Epochs};
 use arrow::array::{Array, ArrayData, ArrayRef, AsArray, BinaryArray, BooleanArray, GenericByteArray, make_array};
 use arrow::buffer::{BooleanBuffer, Buffer, MutableBuffer, NullBuffer, OffsetBuffer, ScalarBuffer};
 use arrow::datatypes::{ArrowNativeType, BinaryType, ByteArrayType, DataType, LargeBinaryType, LargeUtf8Type, Schema, SchemaRef, Utf8Type};
+use eddyline_types::key::varying_bytes;
 use std::sync::Arc;
 
 const RAW: u8 = 0;
@@ -43,15 +44,18 @@ pub(crate) struct Packer {
     compressed: Vec<u8>,
 }
 
-/// The byte positions in which values differ.
-fn varying(values: &[u8], width: usize) -> Vec<usize> {
-    // Whole tiles compile to vector instructions, whatever the width is.
-    let tile = values[..width].repeat(512usize.div_ceil(width).min(values.len() / width));
-    let mut differences = vec![0u8; tile.len()];
-    for part in values.chunks(tile.len()) {
-        differences.iter_mut().zip(part).zip(&tile).for_each(|((difference, a), b)| *difference |= a ^ b);
+/// Appends the byte at one position of every value. With a constant width this compiles to vector instructions.
+fn extract_plane(values: &[u8], width: usize, at: usize, planes: &mut Vec<u8>) {
+    match width {
+        4 => planes.extend(values.as_chunks().0.iter().map(|value| (u32::from_le_bytes(*value) >> (8 * at)) as u8)),
+        8 => planes.extend(values.as_chunks().0.iter().map(|value| (u32::from_le_bytes(half(value, at)) >> (8 * (at % 4))) as u8)),
+        _ => planes.extend(values.chunks_exact(width).map(|value| value[at])),
     }
-    (0..width).filter(|at| differences[*at..].iter().step_by(width).any(|difference| *difference != 0)).collect()
+}
+
+/// The four bytes that include a position.
+fn half(value: &[u8; 8], at: usize) -> [u8; 4] {
+    ((u64::from_le_bytes(*value) >> (8 * (at & 4))) as u32).to_le_bytes()
 }
 
 impl Packer {
@@ -100,7 +104,7 @@ impl Packer {
     }
 
     fn fixed(&mut self, values: &[u8], width: usize, number: usize, out: &mut Vec<u8>) {
-        let positions = varying(values, width);
+        let positions = varying_bytes(values, width);
         if positions.len() == width || positions.len() > MAX_PLANES {
             out.push(VALUES);
             return self.stream(values, Some(number), out);
@@ -113,7 +117,7 @@ impl Packer {
         planes.clear();
         for at in &positions {
             out[mask + at / 8] |= 1 << (at % 8);
-            planes.extend(values.chunks_exact(width).map(|value| value[*at]));
+            extract_plane(values, width, *at, &mut planes);
         }
         self.stream(&planes, (positions.len() * 2 > width).then_some(number), out);
         self.planes = planes;

@@ -128,7 +128,7 @@ impl World {
                     let (node, job) = (NodeId(1), job.into());
                     let wake = self.rng.random_bool(0.6);
                     self.step(if wake {
-                        Event::Executor { node, event: ExecutorEvent::Wake { job } }
+                        Event::Executor { node, event: ExecutorEvent::Wake { job, after: None } }
                     } else {
                         Event::RequestCheckpoint { job }
                     });
