@@ -9,6 +9,7 @@ use crate::chain::{Chain, Failure, Surroundings};
 use crate::collector::Collector;
 use crate::delivery::{Delivery, SinkFigures};
 use crate::dispatch::{Outputs, is_connected};
+use crate::embedder::Embedder;
 use crate::exchange::Address;
 use crate::figures::{JobMetrics, ShardFigures};
 use crate::hub::{DomainEntry, FragmentEntry, Hub, JobEntry, Seat, ShardEntry};
@@ -29,6 +30,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
+
+/// A segment of a vector index has at most one part in so many of the memory for state. Its writer holds two during a rebuild.
+const SEGMENT_SHARE: u64 = 4;
 
 /// What the shards of one build share.
 struct Plan {
@@ -257,7 +261,11 @@ impl Hub {
         };
         let (options, new_options) = watch::channel(connector(fragment).cloned().unwrap_or_default());
         let (sink, handover) = self.sink(graph, fragment, &new_options)?;
-        let (chain, changes_level) = chain(plan, graph, fragment, job.id, shard, count, handover)?;
+        let (embeddings, embedders) = Embedder::of_fragment(self, job.id, fragment);
+        let upstream = fragment.head.upstream_table().and_then(|table| plan.upstream.get(&table)).map(Arc::as_ref);
+        let (backfill_rows, segment_bytes) = (plan.backfill_rows, self.config().state_bytes / SEGMENT_SHARE);
+        let spec = ShardSpec { graph, shard, shards: count, upstream, backfill_rows, handover, embeddings: &embeddings, segment_bytes };
+        let (chain, changes_level) = chain(&spec, fragment, job.id)?;
         let (inlet, dml) = self.inlet(job.id, fragment, shard.index, count, build.generation, new_options);
         let source = match (&inlet, &fragment.head) {
             (Inlet::Source(inlet), Head::Source { relation, .. }) => Some((*relation, inlet.figures.clone())),
@@ -273,7 +281,8 @@ impl Hub {
         if let Some(table) = fragment.head.upstream_table() {
             tables.extend(plan.upstream.get(&table).map(|t| (table, t.clone())));
         }
-        let figures = Arc::new(ShardFigures { operators: chain.figures(), ..ShardFigures::default() });
+        let embeddings = embeddings.into_values().collect();
+        let figures = Arc::new(ShardFigures { operators: chain.figures(), embeddings, ..ShardFigures::default() });
         let vnodes = vnode::range_of_shard(shard.index, count);
         let forsaken = Arc::new(AtomicBool::new(false));
         let around = Surroundings {
@@ -316,9 +325,10 @@ impl Hub {
         let guard = Guard { hub: self.clone(), job: job.id, ended: ended.clone(), failure: failure.clone(), is_over: false };
         let post = self.host().start(arbiter, inbox, Box::pin(guarded(task, ready, stop.clone(), guard)));
         let (sink, delivery) = sink.unzip();
-        if let Some(delivery) = delivery {
+        let delivery = delivery.map(|delivery| ("delivery", delivery.run().boxed()));
+        for (name, work) in embedders.into_iter().map(|embedder| ("embedder", embedder.run().boxed())).chain(delivery) {
             let ended = ended.clone();
-            self.host().io("delivery", Box::pin(async move { ended.run_until_cancelled(delivery.run()).await.unwrap_or_default() }));
+            self.host().io(name, Box::pin(async move { ended.run_until_cancelled(work).await.unwrap_or_default() }));
         }
         let backfilled_at = AtomicU64::new(0);
         let entry =
@@ -451,25 +461,15 @@ fn channels(plan: &Plan, graph: &FragmentGraph, fragment: &Fragment, index: u32,
 }
 
 /// The operators of a shard, and the level that takes DML changes with all stored columns.
-fn chain(
-    plan: &Plan,
-    graph: &FragmentGraph,
-    fragment: &Fragment,
-    job: JobId,
-    shard: ShardId,
-    shards: u32,
-    handover: Arc<Handover>,
-) -> Result<(Chain, usize)> {
-    let upstream = fragment.head.upstream_table().and_then(|table| plan.upstream.get(&table)).map(Arc::as_ref);
-    let spec = ShardSpec { graph, shard, shards, upstream, backfill_rows: plan.backfill_rows, handover };
+fn chain(spec: &ShardSpec<'_>, fragment: &Fragment, job: JobId) -> Result<(Chain, usize)> {
     let label = job.to_string();
     let (mut chain, mut changes_level) = (Chain::default(), 0);
-    if let Some(operator) = head_operator(&spec, fragment)? {
+    if let Some(operator) = head_operator(spec, fragment)? {
         chain.add(operator, fragment.head.name(), fragment.head_id, &label);
     }
     let mut input = fragment.head_schema.clone();
     for node in &fragment.chain {
-        chain.add(chain_operator(&spec, node, &input)?, node.kind.name(), node.id, &label);
+        chain.add(chain_operator(spec, node, &input)?, node.kind.name(), node.id, &label);
         input = node.schema.clone();
         if matches!(node.kind, NodeKind::RowId) {
             changes_level = chain.len();

@@ -190,6 +190,7 @@ impl Chain {
                 return Ok(Vec::new());
             }
             self.levels[level].cx.watermarks = watermarks;
+            self.levels[level].cx.now_micros = clock::unix_micros();
             self.call(level, around, |operator, cx| operator.barrier(barrier, cx))?;
             self.drain(level, around).await?;
             let level = &mut self.levels[level];

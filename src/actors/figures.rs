@@ -49,6 +49,8 @@ pub struct ShardFigures {
     pub state_bytes: AtomicU64,
     /// The last barrier that it passed.
     pub epoch: AtomicU64,
+    /// The queues of its operators that need embeddings.
+    pub embeddings: Vec<Arc<eddyline_operators::EmbeddingQueue>>,
 }
 
 /// The part of a shard's figures that goes into its job's metrics, at every barrier.
@@ -177,6 +179,7 @@ pub(crate) fn get(counter: &AtomicU64) -> u64 {
 /// What one shard adds to its job's figures. Rows that travel between fragments of the job do not count.
 pub(crate) fn add_to_job(job: &mut JobFigure, shard: &ShardFigures, is_entry: bool, is_output: bool) {
     job.shards += 1;
+    job.outage = job.outage.take().or_else(|| shard.embeddings.iter().find_map(|queue| queue.outage()));
     job.errors += get(&shard.errors);
     if is_entry {
         job.rows_in += get(&shard.rows_in);

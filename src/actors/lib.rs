@@ -1,7 +1,7 @@
 //! The stream engine: the task of a shard, its actor shell, dispatch and the worker that builds domains. The sole home of actix.
 //!
 //! What happens to rows is in `eddyline_operators`. Reading order: [`message`], [`credit`], [`aligner`], [`dispatch`] (how rows travel); [`chain`],
-//! [`inlet`], [`state`], [`records`] and [`task`] (the loop of one shard); [`hub`], [`collector`], [`uploads`], [`delivery`], [`builder`] and [`worker`] (all shards of a node, and meta); [`exchange`] (shards of other nodes);
+//! [`inlet`], [`state`], [`records`] and [`task`] (the loop of one shard); [`hub`], [`collector`], [`uploads`], [`delivery`], `embedder`, [`builder`] and [`worker`] (all shards of a node, and meta); [`exchange`] (shards of other nodes);
 //! [`host`], `shard` and `arbiters` (where it runs); [`compaction`] (the store's background work).
 //! Actix is known to `shard`, `arbiters` and `compaction` only.
 
@@ -14,6 +14,7 @@ pub mod compaction;
 pub mod credit;
 pub mod delivery;
 pub mod dispatch;
+mod embedder;
 pub mod exchange;
 pub mod figures;
 pub mod host;
@@ -31,6 +32,7 @@ pub mod worker;
 pub use compaction::{CompactionConfig, CompactorLease};
 pub use credit::Budget;
 pub use delivery::{OpenSink, SinkDetail};
+pub use embedder::OpenEndpoint;
 pub use exchange::{Directory, EXCHANGE};
 pub use figures::{OperatorDetail, ShardDetail};
 pub use inlet::{OpenSource, SourceOpening};

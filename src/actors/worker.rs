@@ -55,6 +55,8 @@ pub struct WorkerConfig {
     pub open_source: OpenSource,
     /// Opens the writers of sinks.
     pub open_sink: OpenSink,
+    /// Opens the endpoints that give embeddings.
+    pub open_endpoint: crate::OpenEndpoint,
 }
 
 impl Default for WorkerConfig {
@@ -74,6 +76,7 @@ impl Default for WorkerConfig {
             uploads_in_flight: 4,
             open_source: connectors(),
             open_sink: targets(),
+            open_endpoint: Arc::new(|_, spec| eddyline_connect::Endpoint::open(spec, spec)),
         }
     }
 }

@@ -6,7 +6,7 @@ use crate::file::Place;
 use crate::messages::{self, Undecoded};
 use crate::options::Options;
 use crate::sink::{SinkOpening, SinkWriter, planner_options};
-use crate::{Defaults, ReaderStart, SourceReader, datagen, file, http, kafka, nexmark, preload, webhook};
+use crate::{Defaults, ReaderStart, SourceReader, datagen, file, http, kafka, nexmark, preload, redis, webhook};
 use arrow::array::RecordBatch;
 use eddyline_protocol::ConnectorSpec;
 use eddyline_protocol::capture::{AUTO_SCHEMA_CHANGE, CAPTURED_TABLE, MYSQL_CDC, POSTGRES_CDC};
@@ -97,7 +97,7 @@ const DATABASE_SINK: Connector = Connector {
     ..NEITHER
 };
 
-static CONNECTORS: [Connector; 17] = [
+static CONNECTORS: [Connector; 18] = [
     Connector { name: CAPTURED_TABLE, source: Some(CAPTURE_SOURCE), alterable: &["snapshot.batch_size", AUTO_SCHEMA_CHANGE], ..NEITHER },
     Connector { name: "blackhole", sink: Some(SinkConnector { validate: validate_blackhole, ..INTERNAL_SINK }), ..NEITHER },
     Connector {
@@ -172,6 +172,16 @@ static CONNECTORS: [Connector; 17] = [
             open: Some(|spec, at| Ok(Box::new(preload::PreloadReader::new(spec, at.index, at.count, &at.offsets)?))),
             ..SOURCE
         }),
+        ..NEITHER
+    },
+    Connector {
+        name: "redis",
+        sink: Some(SinkConnector {
+            validate: |spec| redis::RedisSpec::parse(spec).map(drop),
+            reach: Some(|spec| Box::pin(async move { redis::RedisWriter::open(&spec, "").await.map(drop) })),
+            open: Some(|opening| Box::pin(async move { Ok(Box::new(redis::RedisWriter::open(&opening.spec, &opening.name).await?) as _) })),
+        }),
+        alterable: &["redis.url", "redis.password", "timeout", "ttl"],
         ..NEITHER
     },
     Connector { name: "s3", ..FILE_SINK },

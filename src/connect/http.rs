@@ -19,7 +19,7 @@ use std::time::Duration;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The longest pause that a receiver can ask for.
-const LONGEST_PAUSE: Duration = Duration::from_secs(3600);
+pub(crate) const LONGEST_PAUSE: Duration = Duration::from_secs(3600);
 /// The pause after a sign of overload without `Retry-After`.
 const OVERLOAD_PAUSE: Duration = Duration::from_secs(2);
 
@@ -126,7 +126,7 @@ impl HttpWriter {
 }
 
 /// Seconds, or a date.
-fn retry_after(value: &str, now_ms: u64) -> Option<Duration> {
+pub(crate) fn retry_after(value: &str, now_ms: u64) -> Option<Duration> {
     let until = || chrono::DateTime::parse_from_rfc2822(value).ok().map(|date| date.timestamp_millis().max(0) as u64);
     value.trim().parse().ok().map(Duration::from_secs).or_else(|| Some(Duration::from_millis(until()?.saturating_sub(now_ms))))
 }

@@ -5,13 +5,14 @@
 //!
 //! Reading order: this file (the contract of sources), `sink` (that of sinks), `connectors` and `encodings` (the registries), `options`
 //! (reading `WITH`), [`access`] (what paths may name), then any connector: [`datagen`], [`nexmark`], [`preload`], `file`, [`kafka`], `http`,
-//! `webhook`, `database`.
+//! `webhook`, `database`, `redis`. `embeddings` asks a model.
 
 pub mod access;
 mod common;
 mod connectors;
 mod database;
 pub mod datagen;
+mod embeddings;
 mod encodings;
 mod file;
 mod http;
@@ -23,6 +24,7 @@ mod pace;
 mod pending;
 pub mod preload;
 mod redact;
+mod redis;
 mod schema_registry;
 mod secrets;
 mod shared;
@@ -37,6 +39,7 @@ pub use connectors::{
 pub use database::capture;
 pub use eddyline_formats::Defaults;
 pub use eddyline_formats::convert::DefaultValues;
+pub use embeddings::{Answer, Endpoint};
 pub use messages::Undecoded;
 pub use redact::Redactor;
 pub use schema_registry::registered_columns;

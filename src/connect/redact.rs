@@ -32,7 +32,7 @@ impl Redactor {
         Redactor { values }
     }
 
-    fn text(&self, text: &str) -> String {
+    pub(crate) fn text(&self, text: &str) -> String {
         self.values.iter().fold(text.to_owned(), |text, (_, value)| text.replace(value, "***"))
     }
 
@@ -41,7 +41,7 @@ impl Redactor {
         result.map_err(|error| self.error(&error))
     }
 
-    fn error(&self, error: &Error) -> Error {
+    pub(crate) fn error(&self, error: &Error) -> Error {
         let mut redacted = Error::new(error.kind(), error.sqlstate(), self.text(error.message()));
         if let Some(detail) = error.detail() {
             redacted = redacted.with_detail(self.text(detail));

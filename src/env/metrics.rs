@@ -30,6 +30,7 @@ const HELP: &[(&str, &str)] = &[
     ("eddyline_domain_quarantines_total", "Times that a domain of jobs was given up after repeated failures"),
     ("eddyline_domain_rollbacks_total", "Times that a domain of jobs went back to its last commit"),
     ("eddyline_late_rows_total", "Rows set aside as below the watermark or too far ahead of the clock"),
+    ("eddyline_vector_index_unused_total", "Searches that scanned because the vector index did not fit into memory"),
     ("eddyline_freshness_seconds", "How long the newest rows of the job had waited when they could be read, or wait now"),
     ("eddyline_http_request_seconds", "Time of HTTP requests until their answer begins"),
     ("eddyline_http_requests_total", "HTTP requests that were answered"),

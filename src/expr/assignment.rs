@@ -20,7 +20,7 @@ use eddyline_types::network::{self, Network};
 use eddyline_types::sql_types::JSONB;
 use eddyline_types::value_parse::parse_column;
 use eddyline_types::value_text::TextColumn;
-use eddyline_types::{Error, Result, SqlState};
+use eddyline_types::{Error, Result, SqlState, vector};
 use std::sync::Arc;
 
 const DAY_MICROS: i64 = 86_400_000_000;
@@ -29,10 +29,17 @@ fn is_text(of: &DataType) -> bool {
     matches!(of, DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View)
 }
 
+fn has_numbers(array: &DataType) -> bool {
+    matches!(array, DataType::List(element) if element.data_type().is_numeric() || has_numbers(element.data_type()))
+}
+
 /// Whether Postgres casts so by itself: among numbers, among times, anything to text, and constants (`literal`), which may be anything's spelling.
 pub fn is_assignable(from: &DataType, to: &DataType, literal: bool) -> bool {
     let time = |t: &DataType| matches!(t, DataType::Date32 | DataType::Timestamp(..));
     let list = |t: &DataType| matches!(t, DataType::List(_) | DataType::FixedSizeList(..) | DataType::LargeList(_));
+    if [from, to].into_iter().all(list) && vector::is_vector(from) != vector::is_vector(to) {
+        return if vector::is_vector(to) { has_numbers(from) } else { vector::as_arrays(from).as_ref() == Some(to) };
+    }
     from == to
         || *from == DataType::Null
         || (from.is_numeric() && to.is_numeric())
@@ -82,6 +89,7 @@ pub fn assign(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
         }
     }
     match (from, to) {
+        (DataType::List(_), _) if vector::is_vector(to) => vector::from_arrays(array),
         (DataType::List(_), DataType::List(element)) => {
             // A slice shares its elements with other rows, whose values must not fail the cast.
             let own = arrow::compute::take(array, &arrow::array::UInt32Array::from_iter_values(0..array.len() as u32), None)?;

@@ -17,12 +17,14 @@ pub struct RelationSource {
     pub is_lookup: bool,
     /// SKIP LOCKED: it has no rows that others have locked.
     pub skips_locked: bool,
+    /// `history()` in a view: it has all versions of the rows, and the schema has their period too.
+    pub is_history: bool,
 }
 
 impl RelationSource {
     /// A relation as it is now. Its key is not declared: DataFusion derives wrong dependencies from it under outer joins and grouping sets.
     pub fn new(relation: ObjectId, schema: SchemaRef) -> Self {
-        RelationSource { relation, schema, as_of: None, is_lookup: false, skips_locked: false }
+        RelationSource { relation, schema, as_of: None, is_lookup: false, skips_locked: false, is_history: false }
     }
 }
 

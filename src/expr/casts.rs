@@ -4,7 +4,7 @@
 //! narrow, and Arrow's own casts read and print other forms (`2024-01-01T10:00:00`, `inf`, `[1, 2]`). Only a cast that keeps every value apart stays the
 //! planner's, which makes key ranges of it.
 
-use crate::assignment::assign;
+use crate::assignment::{assign, is_assignable};
 use crate::functions::type_name;
 use crate::functions::types::Type;
 use crate::operators::types::common_type;
@@ -16,6 +16,7 @@ use datafusion::logical_expr::{
     Cast, ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
 use datafusion::scalar::ScalarValue;
+use eddyline_types::vector::is_vector;
 use eddyline_types::{Error, SqlState};
 use std::sync::{Arc, LazyLock};
 
@@ -52,6 +53,9 @@ fn is_castable(from: &DataType, to: &DataType) -> bool {
     }
     if let (DataType::Struct(from), DataType::Struct(to)) = (from, to) {
         return from.len() == to.len() && from.iter().zip(to).all(|(from, to)| is_castable(from.data_type(), to.data_type()));
+    }
+    if [from, to].into_iter().any(is_vector) && [from, to].into_iter().any(|of| matches!(of, DataType::List(_))) {
+        return is_assignable(from, to, false);
     }
     let (a, b) = match (Type::of(from), Type::of(to)) {
         (Some(a), Some(b)) => (a, b),

@@ -57,6 +57,17 @@ pub enum Access {
     Keys(Vec<KeyValues>),
     /// In key order.
     Range(KeyRangeRead),
+    /// By their distance from a vector.
+    Nearest(NearestRead),
+}
+
+/// The rows that a vector index finds for a vector.
+#[derive(Debug)]
+pub struct NearestRead {
+    /// The index.
+    pub index: ObjectId,
+    /// The vector.
+    pub query: Formula,
 }
 
 /// The values of a key column.

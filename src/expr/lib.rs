@@ -2,7 +2,7 @@
 //!
 //! Reading order: [`bound`] (what the SQL front end hands to the serving engine), [`encode`] (bytes in plans), [`compiled`]
 //! (evaluation over batches), [`registry`] (which functions exist), [`operators`], [`casts`], [`rounding`],
-//! [`dates`], [`intervals`], [`patterns`], [`functions`] and [`extremes`] (those that are ours), [`statistics`] (variance of exact numbers), [`time_windows`] (TUMBLE and HOP), [`ordered_sets`] (more aggregates that are ours), [`windows`], [`running`] and [`aggregates`] (calls over a partition or group), [`guard`] (what may fail is computed last),
+//! [`dates`], [`intervals`], [`patterns`], [`functions`] and [`extremes`] (those that are ours), [`statistics`] (variance of exact numbers), [`time_windows`] (TUMBLE and HOP), [`ordered_sets`] and [`vector_totals`] (more aggregates that are ours), [`windows`], [`running`] and [`aggregates`] (calls over a partition or group), [`guard`] (what may fail is computed last),
 //! [`assignment`] (values into columns of other types), [`pg_types`] (Arrow types by their Postgres names), [`errors`] (failures by SQLSTATE), [`walk`] (through expressions and plans).
 //! [`ordering`] has the sort keys of nested types, [`frames`] the window frames that DataFusion lacks, and [`rules`] the optimizer rules that may run.
 //! This crate does no I/O and parses no SQL.
@@ -37,6 +37,7 @@ pub mod single;
 pub mod statistics;
 pub mod time_frames;
 pub mod time_windows;
+pub mod vector_totals;
 pub mod walk;
 pub mod windows;
 

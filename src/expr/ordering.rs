@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 /// Whether values of a type compare by a key rather than directly.
 pub fn needs_key(data_type: &DataType) -> bool {
-    matches!(data_type, DataType::Interval(_) | DataType::List(_) | DataType::Struct(_)) || *data_type == JSONB
+    matches!(data_type, DataType::Interval(_) | DataType::List(_) | DataType::LargeList(_) | DataType::Struct(_)) || *data_type == JSONB
 }
 
 /// Values that Arrow's kernels compare as PostgreSQL compares the given ones.

@@ -39,7 +39,7 @@ static STATE: LazyLock<SessionState> = LazyLock::new(|| {
         state.deregister_udaf(function.name()).expect("the registry forgets every function");
         state.register_udaf(function).expect("the registry takes every function");
     }
-    for function in ordered_sets::all() {
+    for function in ordered_sets::all().into_iter().chain(crate::vector_totals::all()) {
         state.register_udaf(function).expect("the registry takes every function");
     }
     for function in [crate::frames::function(), crate::time_frames::session(), crate::time_frames::as_of()] {

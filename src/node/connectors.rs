@@ -1,9 +1,9 @@
 //! Gives the worker's connectors their secrets, their column defaults and their changed options.
 
 use crate::config::Config;
-use eddyline_actors::{OpenSink, OpenSource, SourceOpening, Worker};
+use eddyline_actors::{OpenEndpoint, OpenSink, OpenSource, SourceOpening, Worker};
 use eddyline_connect::capture::CaptureContext;
-use eddyline_connect::{ReaderStart, Redactor, SinkOpening, Vault};
+use eddyline_connect::{Endpoint, ReaderStart, Redactor, SinkOpening, Vault};
 use eddyline_raft_meta::Meta;
 use eddyline_session::{Frontend, capture_host, column_defaults, open_table_sink};
 use eddyline_types::Error;
@@ -52,6 +52,12 @@ pub(super) fn open_sink(vault: &Arc<Vault>, meta: &Meta, frontend: watch::Receiv
             Redactor::new(&opening.spec, &spec).writer(eddyline_connect::open_sink(SinkOpening { spec, ..opening }).await)
         })
     })
+}
+
+/// Opens endpoints for embeddings with the secrets that their options name.
+pub(super) fn open_endpoint(vault: &Arc<Vault>, meta: &Meta) -> OpenEndpoint {
+    let (vault, meta) = (vault.clone(), meta.clone());
+    Arc::new(move |relation, spec| Endpoint::open(spec, &vault.reveal(spec, &meta.catalog().secrets_of(relation))?))
 }
 
 /// The frontend, lent to the worker's sinks. It holds the worker itself, so it is taken back when the node stops.

@@ -4,7 +4,7 @@
 //! reaches the object store and other nodes through what it is given, so a simulation runs many on one thread.
 
 use super::compactor::LeaseHolder;
-use super::connectors::{Lent, open_sink, open_source, tell_options};
+use super::connectors::{Lent, open_endpoint, open_sink, open_source, tell_options};
 use super::locks::LockService;
 use super::ownership::Ownership;
 use super::queues::Queues;
@@ -112,6 +112,7 @@ impl Assembly<'_> {
             catalog: meta.watch_catalog(),
             open_source: open_source(vault, meta, config, frontend.clone()),
             open_sink: open_sink(vault, meta, frontend),
+            open_endpoint: open_endpoint(vault, meta),
             ..WorkerConfig::default()
         };
         match peers {

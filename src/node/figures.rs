@@ -41,6 +41,7 @@ impl Figures {
             figure.rows_out += more.rows_out;
             figure.errors += more.errors;
             figure.shards += more.shards;
+            figure.outage = figure.outage.take().or(more.outage);
         }
         self.shards.extend(other.shards);
         self.sources.extend(other.sources);

@@ -7,6 +7,10 @@ use super::expand::{Expand, Unnest};
 use super::join::{HashJoin, IndexJoin};
 use super::linear::{Blackhole, Filter, Project, RowId};
 use super::materialize::{Keyed, Multiset, Overwrite, PartialRows};
+use super::models::embed::Embed;
+use super::models::embedding_queue::EmbeddingQueue;
+use super::models::history::History;
+use super::models::vector_index::VectorIndex;
 use super::ordered::Ordered;
 use super::recursion::{Recursion, Term, TermStep, rounds_behind};
 use super::sink::{Handover, LogWriter};
@@ -19,7 +23,8 @@ use super::time::temporal::TemporalJoin;
 use arrow::datatypes::SchemaRef;
 use eddyline_protocol::plan::{DynamicFilterNode, MaterializeMode, RecursionNode, StepKind};
 use eddyline_protocol::{Fragment, FragmentGraph, Head, Node, NodeKind, TableDesc};
-use eddyline_types::{Error, Result, ShardId, TableId, vnode};
+use eddyline_types::{Error, OperatorId, Result, ShardId, TableId, vnode};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// What an operator may know of the shard that it will run in.
@@ -36,6 +41,10 @@ pub struct ShardSpec<'a> {
     pub backfill_rows: usize,
     /// For a sink: what it shares with the delivery of its log.
     pub handover: Arc<Handover>,
+    /// For each operator that needs embeddings: what it shares with the task that asks for them.
+    pub embeddings: &'a BTreeMap<OperatorId, Arc<EmbeddingQueue>>,
+    /// The size of a full segment of a vector index.
+    pub segment_bytes: u64,
 }
 
 impl ShardSpec<'_> {
@@ -87,6 +96,15 @@ pub fn chain_operator(spec: &ShardSpec<'_>, node: &Node, input: &SchemaRef) -> R
         NodeKind::DeriveWatermarks(all) => Box::new(DeriveWatermarks::new(all)?),
         NodeKind::DynamicFilter(filter) => spec.dynamic_filter(filter, input)?,
         NodeKind::AsOfJoin(join) => Box::new(Ordered::as_of(join, input, &node.schema, spec.table(join.rows.state)?)?),
+        NodeKind::VectorIndex(index) => {
+            let heads = spec.table(spec.graph.materialized().ok_or_else(|| Error::internal("a vector index without a table"))?)?;
+            Box::new(VectorIndex::new(index, input, heads, &|id| spec.table(id), spec.segment_bytes)?)
+        }
+        NodeKind::Embed(embed) => {
+            let queue = spec.embeddings.get(&node.id).cloned().ok_or_else(|| Error::internal("nobody asks for embeddings"))?;
+            Box::new(Embed::new(embed, [input, &node.schema], &|id| spec.table(id), queue)?)
+        }
+        NodeKind::History(history) => Box::new(History::new(history, input, &node.schema, spec.table(history.state)?)?),
     };
     spec.expiring(operator, &node.kind.tables())
 }

@@ -1,7 +1,7 @@
 //! Operators, what happens to rows: synchronous, push-based, knowing nothing of actors, clocks or I/O.
 //!
 //! Reading order: [`operator`] (the contract), [`from_plan`] (from plan to operator), [`linear`] (filter, project, row id, blackhole), [`expand`] (several rows of one),
-//! [`agg`], [`join`], [`ordered`], [`recursion`], [`materialize`], [`sink`], [`backfill`], [`time`]; below them [`state`] (hash tables, row arenas, table writes) and [`row_errors`].
+//! [`agg`], [`join`], [`ordered`], [`recursion`], [`materialize`], [`sink`], [`backfill`], [`time`], [`models`]; below them [`state`] (hash tables, row arenas, table writes) and [`row_errors`].
 
 pub mod agg;
 pub mod backfill;
@@ -12,6 +12,7 @@ pub mod from_plan;
 pub mod join;
 pub mod linear;
 pub mod materialize;
+pub mod models;
 pub mod operator;
 pub mod ordered;
 pub mod recursion;
@@ -24,5 +25,6 @@ mod testing;
 pub mod time;
 
 pub use from_plan::{ShardSpec, chain_operator, head_operator};
+pub use models::embedding_queue::EmbeddingQueue;
 pub use operator::{InletEvent, OpContext, Operator, StateRequest, StateRows, Step};
 pub use sink::Handover;

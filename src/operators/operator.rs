@@ -92,6 +92,8 @@ pub struct OpContext {
     pub is_changed: bool,
     /// The memory limit in bytes, while the process holds more or will within half a second.
     pub exceeded_memory_limit: Option<u64>,
+    /// When the last barrier reached the operator, in microseconds since 1970.
+    pub now_micros: u64,
 }
 
 /// What happens at the inlet of a shard.

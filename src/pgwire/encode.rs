@@ -10,6 +10,7 @@ use eddyline_types::network::{self, Network};
 use eddyline_types::sql_types::NUMERIC;
 use eddyline_types::text_style::TextStyle;
 use eddyline_types::value_text::TextColumn;
+use eddyline_types::vector::{self, Vectors};
 use eddyline_types::{Error, Result, SqlState, sql_types};
 
 /// Days from the Unix epoch to 2000-01-01, where Postgres counts from.
@@ -49,6 +50,7 @@ pub(crate) fn plain(column: &ArrayRef) -> Result<ArrayRef> {
     match column.data_type() {
         DataType::Dictionary(_, value) => Ok(cast(column, value)?),
         DataType::RunEndEncoded(_, value) => Ok(cast(column, value.data_type())?),
+        of if vector::is_vector(of) => Ok(column.clone()),
         DataType::LargeList(f) | DataType::FixedSizeList(f, _) => Ok(cast(column, &DataType::List(f.clone()))?),
         _ => Ok(column.clone()),
     }
@@ -169,6 +171,7 @@ fn write_binary(array: &dyn Array, row: usize, shown: Presentation, out: &mut Ve
             put!(0i64);
         }
         T::List(_) if eddyline_types::map::parts(array.data_type()).is_none() => write_list(array, row, shown, out)?,
+        of if vector::is_vector(of) => vector::write_wire(Vectors::new(array).value(row), out),
         T::Struct(_) => {
             let fields = array.as_struct();
             put!(fields.num_columns() as i32);

@@ -11,7 +11,7 @@ use eddyline_types::client_encoding::ClientEncoding;
 use eddyline_types::network::{self, Network};
 use eddyline_types::sql_types::{self, *};
 use eddyline_types::value_parse::parse_column;
-use eddyline_types::{Error, Result, SqlState};
+use eddyline_types::{Error, Result, SqlState, vector};
 use std::sync::Arc;
 
 /// The type of each parameter on the wire: what the client has declared (0: not), else what the statement wants.
@@ -79,6 +79,9 @@ pub(crate) fn convert(array: ArrayRef, wanted: &DataType) -> Result<ArrayRef> {
     }
     if let Some(texts) = array.as_string_opt::<i32>().filter(|_| wanted.is_nested() || network::is_network(wanted)) {
         return parse_column(wanted, &texts.iter().collect::<Vec<_>>());
+    }
+    if vector::is_vector(wanted) && matches!(array.data_type(), DataType::List(_)) {
+        return vector::from_arrays(&array);
     }
     let options = CastOptions { safe: false, ..CastOptions::default() };
     cast_with_options(&array, wanted, &options).map_err(|e| {
@@ -173,6 +176,10 @@ pub(crate) fn binary(value: &[u8], oid: u32, encoding: ClientEncoding) -> Result
         PG_JSONB | PG_JSON => {
             let text = if *known == PG_JSONB { value.strip_prefix(&[1]).ok_or(Wrong::Format)? } else { value };
             parse_column(&JSONB, &[Some(&encoding.decode(text)?)])?
+        }
+        PG_VECTOR => {
+            let elements = vector::from_wire(value).ok_or(Wrong::Format)?;
+            vector::check(&elements).map(|()| vector::column([Some(elements)]))?
         }
         PG_RECORD => return Err(Error::unsupported("input of anonymous composite types is not implemented").into()),
         _ => string(value, encoding)?,
@@ -289,6 +296,7 @@ mod tests {
             ("timestamp", "1969-12-31 23:59:59.5"),
             ("timestamptz", "2024-02-29 00:00:00+00"),
             ("interval", "1 year 2 mons -3 days +04:05:06.000007"),
+            ("vector", "[1,-2.5,1e-05]"),
             ("int4[]", "{1,NULL,3}"),
             ("text[]", "{a,\"b c\"}"),
             ("int8[]", "{}"),

@@ -1,8 +1,10 @@
 //! Constraints of tables, and the keys of indexes. Sessions enforce them: no job knows of them.
 
 use crate::catalog::{Catalog, Index, Relation, RelationKind};
+use crate::codec::{added_in, since};
 use crate::plan::Expr;
 use eddyline_types::ObjectId;
+use eddyline_types::vector::Distance;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -116,6 +118,33 @@ pub struct IndexDetails {
     pub are_nulls_equal: bool,
     /// It is the index of a UNIQUE constraint of its name.
     pub constraint: Option<Deferral>,
+    /// USING.
+    #[serde(deserialize_with = "since::<16, _, _>", serialize_with = "added_in::<16, _, _>")]
+    pub method: IndexMethod,
+}
+
+/// How an index is organised.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum IndexMethod {
+    /// In the order of its keys.
+    #[default]
+    Btree,
+    /// A graph of the vectors in one column.
+    #[allow(missing_docs)]
+    Hnsw { distance: Distance, m: usize, ef_construction: usize },
+    /// A method of this name whose queries are answered by a scan. The index has no rows.
+    Scan(String),
+}
+
+impl IndexMethod {
+    /// As after USING.
+    pub fn name(&self) -> &str {
+        match self {
+            IndexMethod::Btree => "btree",
+            IndexMethod::Hnsw { .. } => "hnsw",
+            IndexMethod::Scan(name) => name,
+        }
+    }
 }
 
 /// One key of an index.

@@ -270,4 +270,7 @@ pub struct JobFigure {
     pub errors: u64,
     /// Shards that run.
     pub shards: u32,
+    /// Why an endpoint gives it no embeddings at the moment.
+    #[serde(deserialize_with = "crate::codec::since::<16, _, _>", serialize_with = "crate::codec::added_in::<16, _, _>")]
+    pub outage: Option<String>,
 }

@@ -3,6 +3,7 @@
 //! Each column has a copy of its type's definition, so writers and the binder need no lookup. The type itself is a relation with
 //! one hidden column.
 
+use crate::codec::{added_in, since};
 use crate::{Catalog, ColumnDef, Fragment, Head, TextLength};
 use arrow::datatypes::DataType;
 use eddyline_types::{Error, ObjectId, Result, SqlState, sql_types};
@@ -22,9 +23,17 @@ pub struct DeclaredType {
     pub fields: Vec<ColumnDef>,
     /// Fractional digits of the seconds, if fewer than 6.
     pub precision: Option<u8>,
+    /// The length of a `vector(n)`.
+    #[serde(deserialize_with = "since::<16, _, _>", serialize_with = "added_in::<16, _, _>")]
+    pub dimensions: Option<u16>,
 }
 
 impl DeclaredType {
+    /// The number in brackets behind the name of a time or vector type.
+    pub fn modifier(&self) -> Option<i32> {
+        self.precision.map(i32::from).or(self.dimensions.map(i32::from))
+    }
+
     /// Whether a test holds for the type or that of a field at any depth.
     pub fn has(&self, test: &dyn Fn(&DeclaredType) -> bool) -> bool {
         test(self) || self.fields.iter().flat_map(|field| &field.declared).any(|inner| inner.has(test))
@@ -53,8 +62,16 @@ impl ColumnDef {
     pub fn type_name(&self) -> String {
         match self.declared.as_ref().filter(|declared| declared.id.is_some()) {
             Some(named) => format!("{}{}", named.name, if matches!(self.data_type, DataType::List(_)) { "[]" } else { "" }),
-            None => sql_types::sql_name(&self.data_type),
+            None => match self.dimensions() {
+                Some(length) => sql_types::sql_name(&self.data_type).replacen("vector", &format!("vector({length})"), 1),
+                None => sql_types::sql_name(&self.data_type),
+            },
         }
+    }
+
+    /// The declared length of its vectors.
+    pub fn dimensions(&self) -> Option<u16> {
+        self.declared.as_ref()?.dimensions
     }
 
     /// The length of a `char(n)` or `varchar(n)` column. In an array, `length` limits the elements.

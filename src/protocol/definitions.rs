@@ -70,7 +70,14 @@ impl Index {
         let (unique, nulls) = (clause(self.details.is_unique, "UNIQUE "), clause(self.details.are_nulls_equal, " NULLS NOT DISTINCT"));
         let predicate = self.details.predicate.as_ref().map(|predicate| format!(" WHERE ({})", predicate.sql)).unwrap_or_default();
         let (name, on, include) = (quote_ident(name), table.qualified_name(), self.include_clause(table));
-        format!("CREATE {unique}INDEX {name} ON {on} USING btree ({}){include}{nulls}{predicate}", keys.join(", "))
+        let options = match self.details.method {
+            crate::constraint::IndexMethod::Hnsw { m, ef_construction, .. } => {
+                format!(" WITH (m='{m}', ef_construction='{ef_construction}')")
+            }
+            _ => String::new(),
+        };
+        let (method, keys) = (self.details.method.name(), keys.join(", "));
+        format!("CREATE {unique}INDEX {name} ON {on} USING {method} ({keys}){include}{nulls}{options}{predicate}")
     }
 
     /// `UNIQUE (..)`.

@@ -128,7 +128,10 @@ impl MetaState {
         let reference = secret_reference(name);
         let uses = |options: &BTreeMap<String, String>| options.values().any(|v| *v == reference);
         let mut published = catalog.relations.values().filter(|r| !catalog.staged.contains_key(&r.id));
-        let relation = published.find(|r| r.spec.as_ref().is_some_and(|s| uses(&s.options) || uses(&s.encode_options)));
+        let relation = published.find(|r| {
+            let endpoints = catalog.jobs.get(&r.id.into()).into_iter().flat_map(|job| job.graph.endpoints());
+            r.spec.iter().chain(endpoints).any(|s| uses(&s.options) || uses(&s.encode_options))
+        });
         let connection = || catalog.connections.iter().find(|(_, c)| uses(&c.options)).map(|(name, _)| format!("connection {name}"));
         if let Some(user) = relation.map(|r| format!("{} {}", r.kind.name(), r.name)).or_else(connection) {
             return Err(in_use(format!("secret {name}"), format!("{user} uses it")));

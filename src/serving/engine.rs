@@ -4,6 +4,7 @@ use crate::feed::Feeds;
 use crate::lookup::{self, PointRead};
 use crate::pin::{ClusterView, Freshness, ReadPoint};
 use crate::query::{self, QueryRows, QueryRun, States};
+use crate::replicas::Replicas;
 use crate::system::{SystemSchemas, SystemState};
 use crate::write::locks::RowLocks;
 use crate::write::rows::{DmlRequest, DmlRows};
@@ -45,6 +46,7 @@ struct Inner {
     states: States,
     locks: RowLocks,
     feeds: Feeds,
+    replicas: Arc<Replicas>,
     config: ServingConfig,
     system: SystemSchemas,
 }
@@ -62,9 +64,9 @@ impl Serving {
         let state = SessionStateBuilder::new_from_existing(base).with_config(options).with_runtime_env(runtime).build();
         let system = SystemSchemas::new(&state, store.clone(), view.clone(), system)?;
         let feeds = Feeds::new(store.clone(), view.clone());
-        Ok(Serving {
-            inner: Arc::new(Inner { store, view, states: States::new(state), locks: RowLocks::default(), feeds, config, system }),
-        })
+        let states = States::new(state);
+        let replicas = Arc::new(Replicas::new(states.memory(), config.memory_bytes / 2));
+        Ok(Serving { inner: Arc::new(Inner { store, view, states, locks: RowLocks::default(), feeds, replicas, config, system }) })
     }
 
     /// Pins what the given relations are read at.
@@ -79,6 +81,7 @@ impl Serving {
 
     /// Starts a query at a pinned point.
     pub async fn query(&self, point: &ReadPoint, run: QueryRun<'_>) -> Result<QueryRows> {
+        self.inner.replicas.sweep(&self.inner.view.catalog());
         query::run(&self.inner.states, point, run).await
     }
 
@@ -110,6 +113,11 @@ impl Serving {
     /// Locks of rows that are being changed.
     pub fn locks(&self) -> &RowLocks {
         &self.inner.locks
+    }
+
+    /// The graphs of vector indexes.
+    pub fn replicas(&self) -> &Arc<Replicas> {
+        &self.inner.replicas
     }
 
     /// Who follows what.

@@ -2,7 +2,7 @@
 //!
 //! Reading order: [`engine`] (the handle), [`pin`] (which epoch of what is read), [`reader`] (rows of one relation at that epoch),
 //! [`key_range`] (which part of a table a predicate needs), [`provider`] and [`query`] (DataFusion over it), [`lookup`] (point reads
-//! around DataFusion), [`write`](mod@write) (what writes compute and check), [`feed`] (what commits change, for who follows), [`cancel`], [`failure`], [`system`] (pg_catalog and friends).
+//! around DataFusion), [`write`](mod@write) (what writes compute and check), [`feed`] (what commits change, for who follows), [`replicas`] (graphs of vector indexes), [`cancel`], [`failure`], [`system`] (pg_catalog and friends).
 //! This crate knows no SQL text of the user, sends nothing to the actors and waits for no commit: `session` does.
 
 pub mod cancel;
@@ -20,6 +20,7 @@ mod profile;
 pub mod provider;
 pub mod query;
 pub mod reader;
+pub mod replicas;
 pub mod system;
 #[cfg(test)]
 mod testing;

@@ -300,6 +300,10 @@ impl SystemTables for Hook<'_> {
         eddyline_connect::check_sink_connector(name)
     }
 
+    fn check_endpoint(&self, spec: &eddyline_protocol::ConnectorSpec) -> Result<()> {
+        eddyline_connect::Endpoint::open(spec, &self.session.with_secrets(spec)?).map(drop)
+    }
+
     fn table(&self, schema: &str, name: &str) -> Option<Arc<dyn TableSource>> {
         if (schema, name) == ("pg_catalog", "pg_settings") {
             let all = self.session.variables.show_all().into_iter();

@@ -13,6 +13,8 @@ enum Kind {
     Text,
     Bool,
     Integer,
+    /// An integer from the first to the second.
+    Range(i64, i64),
     /// A duration: milliseconds, or a number with ms, s, min, h.
     Millis,
     Choice(&'static [&'static str]),
@@ -160,7 +162,17 @@ const SPECS: &[Spec] = &[
     spec("enable_hashagg", "on", Kind::Bool, NO_EFFECT),
     spec("enable_hashjoin", "on", Kind::Bool, NO_EFFECT),
     spec("enable_indexonlyscan", "on", Kind::Bool, NO_EFFECT),
-    spec("enable_indexscan", "on", Kind::Bool, NO_EFFECT),
+    spec("enable_indexscan", "on", Kind::Bool, "Off: searches for the nearest vectors are exact."),
+    spec("hnsw.ef_search", "40", Kind::Range(1, 1000), "Candidates of a search in a vector index. More give a higher recall."),
+    spec("batch_hnsw_ef_search", "0", Kind::Range(0, 1000), "Replaces hnsw.ef_search, unless it is 0."),
+    spec(
+        "hnsw.iterative_scan",
+        "strict_order",
+        Kind::Choice(&["strict_order", "relaxed_order", "off"]),
+        "Accepted; a search always goes on until it has its rows, and sorts them.",
+    ),
+    spec("hnsw.max_scan_tuples", "20000", Kind::Range(1, i32::MAX as i64), "Candidates after which a search becomes an exact scan."),
+    spec("max_parallel_maintenance_workers", "2", Kind::Text, NO_EFFECT),
     spec("enable_material", "on", Kind::Bool, NO_EFFECT),
     spec("enable_mergejoin", "on", Kind::Bool, NO_EFFECT),
     spec("enable_nestloop", "on", Kind::Bool, NO_EFFECT),
@@ -421,6 +433,13 @@ pub(crate) fn checked(name: &str, value: &str) -> Result<String> {
         Kind::Text => Ok(value.to_owned()),
         Kind::ReadOnly => Err(Error::user(SqlState::CANT_CHANGE_PARAM, format!("parameter \"{name}\" cannot be changed"))),
         Kind::Integer => value.trim().parse::<i64>().map(|v| v.to_string()).map_err(|_| invalid()),
+        Kind::Range(least, most) => match value.trim().parse::<i64>().map_err(|_| invalid())? {
+            number if (least..=most).contains(&number) => Ok(number.to_string()),
+            number => {
+                let message = format!("{number} is outside the valid range for parameter \"{name}\" ({least} .. {most})");
+                Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, message))
+            }
+        },
         Kind::Bool => match value.to_lowercase().as_str() {
             "on" | "true" | "t" | "yes" | "y" | "1" => Ok("on".into()),
             "off" | "false" | "f" | "no" | "n" | "0" => Ok("off".into()),

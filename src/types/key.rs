@@ -11,10 +11,11 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-use crate::{Error, Result, SqlState};
+use crate::{Error, Result, SqlState, vector};
 use arrow::array::{ArrayRef, BinaryArray};
 use arrow::datatypes::{DataType, IntervalUnit};
 use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
 use std::ops::Bound;
 
 pub(crate) use encode::{BYTES_END, ESCAPE, VALUE, hash_bytes};
@@ -72,13 +73,23 @@ impl KeyCodec {
     /// String and binary columns may come in any of Arrow's layouts.
     pub fn encode(&self, columns: &[ArrayRef], rows: usize) -> Result<BinaryArray> {
         self.check(columns, rows)?;
-        encode::encode(columns, &self.orders(), rows)
+        encode::encode(&without_vectors(columns)?, &self.orders(), rows)
     }
 
     /// The key columns back from keys, with the declared types. Malformed bytes are an error of kind `Corruption`, never a panic.
     /// Values come back in canonical form: -0 as 0, every NaN as one.
     pub fn decode(&self, keys: &BinaryArray) -> Result<Vec<ArrayRef>> {
-        decode::decode(&self.fields, keys, 0)
+        self.decode_after(keys, 0)
+    }
+
+    fn decode_after(&self, keys: &BinaryArray, skipped: usize) -> Result<Vec<ArrayRef>> {
+        if self.fields.iter().all(|field| vector::as_arrays(&field.data_type).is_none()) {
+            return decode::decode(&self.fields, keys, skipped);
+        }
+        let stored: Vec<KeyField> =
+            self.fields.iter().map(|field| KeyField { data_type: stored_type(&field.data_type), ..*field }).collect();
+        let columns = decode::decode(&stored, keys, skipped)?;
+        columns.iter().zip(&self.fields).map(|(column, field)| Ok(arrow::compute::cast(column, &field.data_type)?)).collect()
     }
 
     fn orders(&self) -> Vec<encode::Order> {
@@ -99,6 +110,20 @@ impl KeyCodec {
         }
         Ok(())
     }
+}
+
+/// A vector has the key bytes of a `real[]`.
+fn stored_type(of: &DataType) -> DataType {
+    vector::as_arrays(of).unwrap_or_else(|| of.clone())
+}
+
+/// The columns in their [`stored_type`].
+#[inline]
+pub(crate) fn without_vectors(columns: &[ArrayRef]) -> Result<Cow<'_, [ArrayRef]>> {
+    if columns.iter().all(|column| !column.data_type().is_nested()) {
+        return Ok(Cow::Borrowed(columns));
+    }
+    columns.iter().map(|column| Ok(arrow::compute::cast(column, &stored_type(column.data_type()))?)).collect()
 }
 
 /// The smallest byte string that is larger than every string that starts with `prefix`; `None` if there is none.
@@ -128,7 +153,7 @@ pub fn is_supported(data_type: &DataType) -> bool {
         T::Utf8 | T::LargeUtf8 | T::Utf8View | T::Binary | T::LargeBinary | T::BinaryView | T::FixedSizeBinary(_) => true,
         T::List(element) => is_supported(element.data_type()),
         T::Struct(fields) => !fields.is_empty() && fields.iter().all(|f| is_supported(f.data_type())),
-        _ => false,
+        other => vector::is_vector(other),
     }
 }
 

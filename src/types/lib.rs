@@ -2,7 +2,7 @@
 //!
 //! Reading order: [`chunk`] (the unit of data) and its text form [`chunk_text`], [`epoch`] (the unit of time),
 //! [`ids`], [`vnode`] (the unit of ownership), [`key`] (order-preserving bytes on disk), [`sql_types`] (names and numbers of types),
-//! [`json`] (JSONB), [`value_text`], [`value_parse`] and
+//! [`json`] (JSONB), [`vector`], [`value_text`], [`value_parse`] and
 //! [`time_parse`] (Postgres' text form of values), [`error`].
 //! This crate does no I/O, reads no clock and starts no task.
 
@@ -24,6 +24,7 @@ pub mod time_parse;
 pub mod time_zone;
 pub mod value_parse;
 pub mod value_text;
+pub mod vector;
 pub mod vnode;
 
 pub use chunk::Chunk;

@@ -4,6 +4,7 @@
 
 use crate::map;
 use crate::network::{CIDR, CIDR_BYTES, INET, INET_BYTES};
+use crate::vector::{self, is_vector};
 use arrow::datatypes::{DataType, Field, IntervalUnit, TimeUnit};
 use std::sync::Arc;
 
@@ -37,6 +38,7 @@ pub fn sql_name(data_type: &DataType) -> String {
     }
     match data_type {
         T::Null => "unknown".into(),
+        _ if is_vector(data_type) => "vector".into(),
         T::FixedSizeBinary(INET_BYTES | CIDR_BYTES) => pg_type(data_type).name.into(),
         T::Boolean => "boolean".into(),
         T::Int8 | T::UInt8 | T::Int16 => "smallint".into(),
@@ -75,7 +77,7 @@ pub fn sql_name(data_type: &DataType) -> String {
 pub fn short_name(data_type: &DataType) -> String {
     use DataType as T;
     match data_type {
-        _ if map::parts(data_type).is_some() => sql_name(data_type),
+        _ if map::parts(data_type).is_some() || is_vector(data_type) => sql_name(data_type),
         T::Boolean => "bool".into(),
         T::Int8 => "int1".into(),
         T::Int16 => "int2".into(),
@@ -108,6 +110,7 @@ fn is_list(data_type: &DataType) -> bool {
     use DataType as T;
     matches!(data_type, T::List(_) | T::LargeList(_) | T::ListView(_) | T::LargeListView(_) | T::FixedSizeList(..))
         && map::parts(data_type).is_none()
+        && !is_vector(data_type)
 }
 
 fn numeric_name(precision: u8, scale: i8) -> String {
@@ -173,6 +176,7 @@ pub fn parse_name(name: &str) -> Option<DataType> {
         }
         "json" | "jsonb" => plain(JSONB),
         "uuid" => plain(UUID),
+        "vector" => (arguments.len() <= 1).then(vector::data_type),
         "inet" => plain(INET),
         "cidr" => plain(CIDR),
         "bytea" | "bytes" => plain(DataType::Binary),
@@ -294,6 +298,8 @@ pg_types! {
     PG_UUID = 2950, 2951, 16, "uuid";
     /// `jsonb`
     PG_JSONB = 3802, 3807, -1, "jsonb";
+    /// `vector`. In PostgreSQL an extension's type has no fixed number, so clients look it up by name.
+    PG_VECTOR = 14_500, 14_501, -1, "vector";
 }
 
 /// The Postgres type of a value (of the elements, for a list: see [`oid`]).
@@ -316,6 +322,7 @@ pub fn pg_type(data_type: &DataType) -> PgType {
         T::FixedSizeBinary(INET_BYTES) => PG_INET,
         T::FixedSizeBinary(CIDR_BYTES) => PG_CIDR,
         _ if map::parts(data_type).is_some() => PG_TEXT,
+        _ if is_vector(data_type) => PG_VECTOR,
         T::Binary | T::BinaryView | T::FixedSizeBinary(_) => PG_BYTEA,
         T::Date32 | T::Date64 => PG_DATE,
         T::Time32(_) | T::Time64(_) => PG_TIME,

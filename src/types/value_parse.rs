@@ -5,7 +5,7 @@
 use crate::map;
 use crate::network::{self, Network};
 use crate::time_parse::{parse_date, parse_interval, parse_time, parse_timestamp};
-use crate::{Error, Result, SqlState, sql_types};
+use crate::{Error, Result, SqlState, sql_types, vector};
 use arrow::array::*;
 use arrow::compute::{CastOptions, cast, cast_with_options, concat};
 use arrow::datatypes::*;
@@ -82,6 +82,9 @@ pub fn parse_column(data_type: &DataType, texts: &[Option<&str>]) -> Result<Arra
         T::List(field) => {
             let lists = texts.iter().map(|t| t.map(|t| parse_list(field, t)).transpose()).collect::<Result<Vec<_>>>()?;
             gather_lists(field, lists)?
+        }
+        _ if vector::is_vector(data_type) => {
+            vector::column(texts.iter().map(|t| t.map(vector::parse).transpose()).collect::<Result<Vec<_>>>()?)
         }
         T::Struct(fields) => parse_structs(fields, texts)?,
         _ => {

@@ -5,6 +5,7 @@
 
 use crate::network::{CIDR_BYTES, INET_BYTES, Network};
 use crate::time_zone::{Zone, offset_text};
+use crate::vector::{self, Vectors};
 use arrow::array::*;
 use arrow::datatypes::*;
 use std::io::Write;
@@ -51,6 +52,8 @@ pub enum TextColumn<'a> {
     List(&'a ListArray, Box<TextColumn<'a>>),
     /// `{a:1,b:2}`: the keys and the values.
     Map(&'a ListArray, Vec<TextColumn<'a>>),
+    /// `[1,2.5]`.
+    Vector(Vectors<'a>),
     /// `10.0.0.0/8`.
     Network(&'a FixedSizeBinaryArray),
     /// `(1,a,)`.
@@ -201,6 +204,7 @@ impl<'a> TextColumn<'a> {
                 unit_nanos(*unit),
             ),
             T::Interval(IntervalUnit::MonthDayNano) => TextColumn::Interval(column.as_primitive()),
+            of if vector::is_vector(of) => TextColumn::Vector(Vectors::new(column)),
             list if crate::map::parts(list).is_some() => {
                 let maps = column.as_list::<i32>();
                 TextColumn::Map(maps, maps.values().as_struct().columns().iter().map(|part| TextColumn::new(part.as_ref())).collect())
@@ -258,6 +262,7 @@ impl<'a> TextColumn<'a> {
             }
             TextColumn::Duration(a, nanos) => write_interval(0, 0, i128::from(a.get_i64(row)) * i128::from(*nanos), out),
             TextColumn::List(a, element) => write_list(a, element, row, out),
+            TextColumn::Vector(a) => vector::write_text(a.value(row), out),
             TextColumn::Map(a, parts) => write_map(a, parts, row, out),
             TextColumn::Network(a) => out.extend(Network::decode(a.value(row)).text(a.value_length() == CIDR_BYTES).bytes()),
             TextColumn::Struct(a, fields) => write_struct(a, fields, row, out),

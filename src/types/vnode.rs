@@ -40,7 +40,7 @@ pub(crate) fn of_hash(hash: u64) -> VNode {
 
 /// The general way: canonical bytes of all columns, then a hash of each row's.
 fn of_bytes(columns: &[ArrayRef], rows: usize) -> Result<Vec<VNode>> {
-    let keys = key::hash_bytes(columns, rows)?;
+    let keys = key::hash_bytes(&key::without_vectors(columns)?, rows)?;
     Ok((0..rows).map(|row| of_hash(xxh3_64(keys.value(row)))).collect())
 }
 

@@ -21,7 +21,7 @@ USER = "nobody" if os.geteuid() == 0 else None
 
 
 def programs(variable, program, package):
-    """The folder with a server's programs."""
+    """The folder with a server's programs. Several packages are joined by `+`."""
     if variable in os.environ:
         return Path(os.environ[variable])
     if found := shutil.which(program) or max(Path("/usr/lib/postgresql").glob(f"*/bin/{program}"), default=None):
@@ -32,7 +32,7 @@ def programs(variable, program, package):
         if not (home / "installed").exists():
             if not shutil.which("micromamba"):
                 (pytest.fail if os.environ.get("CI") else pytest.skip)(f"neither {program} nor micromamba is installed")
-            subprocess.run(["micromamba", "create", "-y", "-q", "--always-copy", "-p", home, "-c", "conda-forge", package], check=True)
+            subprocess.run(["micromamba", "create", "-y", "-q", "--always-copy", "-p", home, "-c", "conda-forge", *package.split("+")], check=True)
             (home / "installed").touch()
     return home / "bin"
 
@@ -90,8 +90,8 @@ def listed(options):
 class Postgres(Database):
     connector = "postgres-cdc"
 
-    def __init__(self, copy_of=None, **settings):
-        self.programs, self.folder, self.port = programs("TESTED_POSTGRES", "initdb", "postgresql"), new_folder(USER), free_port()
+    def __init__(self, copy_of=None, folder_of_programs=None, **settings):
+        self.programs, self.folder, self.port = folder_of_programs or programs("TESTED_POSTGRES", "initdb", "postgresql"), new_folder(USER), free_port()
         self.settings = {"wal_level": "logical", "timezone": "UTC", "max_replication_slots": 40, "max_wal_senders": 40} | settings
         self.database = copy_of.database if copy_of else "postgres"
         if copy_of:

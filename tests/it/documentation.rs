@@ -21,11 +21,12 @@ fn statements(page: &str) -> Vec<String> {
 }
 
 /// Every page with statements or commands, and what it speaks of.
-const PAGES: [(&str, &str); 14] = [
+const PAGES: [(&str, &str); 15] = [
     ("docs/concepts.md", ""),
     ("docs/connectors.md", ""),
     ("docs/console.md", ""),
     ("docs/feeds.md", ""),
+    ("docs/models.md", ""),
     ("docs/moving.md", ""),
     ("docs/operations.md", ""),
     ("docs/rest.md", ORDERS),

@@ -353,7 +353,8 @@ async fn functions_are_those_of_postgres() {
     let mut random = SmallRng::seed_from_u64(seed);
     let count = if nightly() { CALLS } else { CALLS / 4 };
     let mut all: Vec<(String, BTreeSet<String>)> = Vec::new();
-    for overload in chapters().into_iter().flat_map(|(_, all)| all) {
+    // `tests/models` compares those of vectors with pgvector.
+    for overload in chapters().into_iter().filter(|(name, _)| *name != "Vectors").flat_map(|(_, all)| all) {
         // Without an origin `date_bin` is ours.
         let is_ours = OURS.contains(&overload.name)
             || overload.name.starts_with("eddy_")

@@ -46,6 +46,7 @@ mod kafka_rates;
 mod kafka_sink;
 mod kafka_source;
 mod memory;
+mod models;
 mod nexmark;
 mod pages;
 mod passwords;

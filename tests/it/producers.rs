@@ -5,7 +5,7 @@ use crate::harness::{program, shared};
 use std::path::Path;
 use std::process::Command;
 
-const PACKAGES: [&str; 16] = [
+pub const PACKAGES: [&str; 16] = [
     "alembic==1.20.1",
     "asyncpg==0.32.0",
     "backports.zstd==1.9.0; python_version < '3.14'",
@@ -34,7 +34,7 @@ fn pytest(home: &Path, file: &str, variables: &[(&str, &Path)]) {
     pytest_in("tests/producers", home, file, variables);
 }
 
-fn pytest_in(folder: &str, home: &Path, file: &str, variables: &[(&str, &Path)]) {
+pub fn pytest_in(folder: &str, home: &Path, file: &str, variables: &[(&str, &Path)]) {
     let mut command = Command::new(home.join("bin/python"));
     command.args(["-B", "-m", "pytest", "-q", "--tb=short", "-p", "no:cacheprovider", file]);
     command.current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(folder));

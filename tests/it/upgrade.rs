@@ -125,6 +125,12 @@ async fn packed_blocks_index_joins_and_shared_values_are_stored() {
 }
 
 #[tokio::test]
+async fn vector_indexes_embeddings_and_histories_are_stored() {
+    let dir = copy_of("models/codec-16");
+    check(&Server::start(dir.path()), "models", "codec-16").await;
+}
+
+#[tokio::test]
 async fn the_backups_of_every_release_restore() {
     for release in ["b363a0d-backup", "codec-11"] {
         let dir = tempfile::tempdir().expect("a folder");

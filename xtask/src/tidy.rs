@@ -12,6 +12,7 @@ const LAYERS: &[(&str, u32)] = &[
     ("env", 0),
     ("objects", 1),
     ("expr", 1),
+    ("hnsw", 1),
     ("rpc", 1),
     ("protocol", 2),
     ("formats", 3),

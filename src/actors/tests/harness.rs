@@ -78,6 +78,7 @@ pub fn config(open_source: OpenSource) -> WorkerConfig {
         keeps_past: false,
         catalog: WorkerConfig::default().catalog,
         open_sink: crate::delivery::targets(),
+        open_endpoint: WorkerConfig::default().open_endpoint,
         open_source,
     }
 }

@@ -91,6 +91,7 @@ fn portable(name: &str, array: &ArrayRef) -> Result<(Field, ArrayRef)> {
             let (field, items) = portable("element", &items)?;
             Arc::new(ListArray::try_new(Arc::new(field), ends, items, nulls)?)
         }
+        DataType::LargeList(element) => portable(name, &arrow::compute::cast(array, &DataType::List(element.clone()))?)?.1,
         DataType::Struct(fields) => {
             let (fields, parts) = portable_fields(fields, array.as_struct().columns())?;
             Arc::new(StructArray::try_new(fields, parts, array.nulls().cloned())?)

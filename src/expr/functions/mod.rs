@@ -29,9 +29,11 @@ mod series;
 mod text;
 mod type_of;
 mod variadic;
+mod vectors;
 
 pub use jsonpath::check as check_path;
 pub(crate) use numerics::{exp, ln};
+pub use vectors::EMBEDDING;
 
 use crate::assignment::assign;
 use crate::pg_types;
@@ -122,6 +124,7 @@ pub fn chapters() -> Vec<(&'static str, Vec<Overload>)> {
         ("JSON", [json::all(), jsonpath::all()].concat()),
         ("Arrays", [arrays::all(), containers::all(), finalizers::all(), series::all(), maps::all(), enums::all()].concat()),
         ("Network addresses", networks::all()),
+        ("Vectors", vectors::all()),
     ]
 }
 
@@ -180,7 +183,7 @@ impl Hash for Function {
 }
 
 /// Functions that give another value each time.
-const VOLATILE: [&str; 4] = ["random", "gen_random_uuid", "clock_timestamp", "timeofday"];
+const VOLATILE: [&str; 5] = ["random", "gen_random_uuid", "clock_timestamp", "timeofday", EMBEDDING];
 
 fn external(error: Error) -> DataFusionError {
     DataFusionError::External(Box::new(error))

@@ -5,6 +5,7 @@ use crate::pg_types::{NUMERIC, TIMESTAMP, timestamptz};
 use arrow::datatypes::{DataType, Field, Fields, IntervalUnit, TimeUnit};
 use eddyline_types::network::{CIDR, INET};
 use eddyline_types::sql_types::{JSONB, UUID};
+use eddyline_types::vector;
 use std::sync::Arc;
 
 /// The type of a parameter or result.
@@ -32,6 +33,7 @@ pub enum Type {
     Inet,
     Cidr,
     Jsonb,
+    Vector,
     List(&'static Type),
     /// An array of the same elements as the call's other arguments of such types.
     AnyArray,
@@ -79,6 +81,7 @@ impl Type {
             t if *t == CIDR => Type::Cidr,
             t if *t == UUID => Type::Uuid,
             t if *t == JSONB => Type::Jsonb,
+            t if vector::is_vector(t) => Type::Vector,
             _ => return None,
         })
     }
@@ -104,6 +107,7 @@ impl Type {
             Type::Inet => INET,
             Type::Cidr => CIDR,
             Type::Jsonb => JSONB,
+            Type::Vector => vector::data_type(),
             Type::List(element) => list_of(element.arrow()),
             Type::AnyArray | Type::AnyElement | Type::AnyNonArray | Type::Any => DataType::Null,
         }
@@ -129,7 +133,7 @@ impl Type {
             Type::Interval => Category::Span,
             Type::Inet | Type::Cidr => Category::Network,
             Type::List(_) | Type::AnyArray => Category::Array,
-            Type::Bytea | Type::Uuid | Type::Jsonb | Type::AnyElement | Type::AnyNonArray | Type::Any => Category::Other,
+            Type::Bytea | Type::Uuid | Type::Jsonb | Type::Vector | Type::AnyElement | Type::AnyNonArray | Type::Any => Category::Other,
         }
     }
 

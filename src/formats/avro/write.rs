@@ -55,6 +55,7 @@ fn avro_type(name: &str, of: &DataType) -> Result<Value> {
         DataType::Timestamp(_, Some(_)) => logical("long", "timestamp-micros"),
         DataType::Timestamp(_, None) => logical("long", "local-timestamp-micros"),
         DataType::List(item) => json!({ "type": "array", "items": ["null", avro_type(name, item.data_type())?] }),
+        DataType::LargeList(_) => json!({ "type": "array", "items": "float" }),
         DataType::Struct(fields) => record_schema(name, fields)?,
         // Avro's `duration` has no sign and no microseconds.
         _ => json!("string"),

@@ -13,7 +13,7 @@ use eddyline_types::network::Network;
 use eddyline_types::time_parse::{POSTGRES_EPOCH, parse_date, parse_interval, parse_time, parse_timestamp, round_micros};
 use eddyline_types::time_zone::Zone;
 use eddyline_types::value_parse::{self as input, out_of_range};
-use eddyline_types::{Error, Result, SqlState, json, sql_types};
+use eddyline_types::{Error, Result, SqlState, json, sql_types, vector};
 use std::sync::Arc;
 
 /// A number below this in a DATE column counts days: as seconds it would end in February 1970.
@@ -214,11 +214,23 @@ impl Column {
             }
             Values::Interval(values) => values.push(parse_interval(of, text)?),
             Values::List(..) | Values::Struct(_) => return self.push_nested_text(text),
+            Values::Vector(_) => return self.push_vector(&vector::parse(text)?),
             Values::Other(values) => {
                 input::parse_column(of, &[Some(text)])?;
                 values.push(Some(text.to_owned()));
             }
         }
+        self.pushed()
+    }
+
+    /// Appends a value that has passed [`vector::check`].
+    pub(super) fn push_vector(&mut self, elements: &[f32]) -> Result<()> {
+        self.declared
+            .iter()
+            .filter_map(|declared| declared.dimensions)
+            .try_for_each(|length| vector::check_length(elements, length.into()))?;
+        let Values::Vector(values) = &mut self.values else { return Err(Error::internal("a vector for a column of another type")) };
+        values.push(Some(elements));
         self.pushed()
     }
 

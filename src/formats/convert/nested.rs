@@ -1,10 +1,10 @@
-//! Nested values into arrays, maps and structs. Their members follow the rules of `column`.
+//! Nested values into arrays, maps, structs and vectors. Their members follow the rules of `column`.
 
 use super::from_arrow::{self, Origin};
 use super::values::{Values, end};
 use super::{Column, Datum, match_name};
 use eddyline_types::value_parse::parse_column;
-use eddyline_types::{Error, Result, SqlState, map};
+use eddyline_types::{Error, Result, SqlState, map, vector};
 use std::borrow::Cow;
 
 impl Column {
@@ -22,6 +22,11 @@ impl Column {
     }
 
     pub(super) fn push_nested(&mut self, datum: &Datum<'_>) -> Result<()> {
+        if vector::is_vector(&self.data_type) {
+            let Datum::List(items) = datum.clone().expanded()? else { return Err(self.mismatch(datum)) };
+            let elements = items.iter().map(vector_element).collect::<Result<Vec<_>>>()?;
+            return vector::check(&elements).and_then(|()| self.push_vector(&elements));
+        }
         let rows = self.len();
         let members = match datum {
             _ if !self.data_type.is_nested() => Err(self.mismatch(datum)),
@@ -73,6 +78,21 @@ impl Column {
             _ => return Err(Error::internal("a map without pairs")),
         }
         self.pushed()
+    }
+}
+
+fn vector_element(datum: &Datum<'_>) -> Result<f32> {
+    let parsed = |digits: &str| digits.parse().map_err(|_| datum.mismatch("vector"));
+    match datum {
+        Datum::Null => Err(vector::null_element()),
+        Datum::Real(value) => Ok(*value),
+        Datum::Double(value) => Ok(*value as f32),
+        Datum::Integer(value) => Ok(*value as f32),
+        Datum::Number(digits) => parsed(digits),
+        Datum::Decimal(digits) => parsed(digits),
+        // JSON has no other form for NaN.
+        Datum::Quoted(text) => parsed(text),
+        other => Err(other.mismatch("vector")),
     }
 }
 

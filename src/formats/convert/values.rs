@@ -15,6 +15,7 @@ use eddyline_protocol::ColumnDef;
 use eddyline_types::network::{self, Network};
 use eddyline_types::sql_types::{JSONB, UUID};
 use eddyline_types::value_parse::parse_column;
+use eddyline_types::vector::{self, VectorBuilder};
 use eddyline_types::{Error, Result, SqlState, map};
 use std::sync::Arc;
 
@@ -40,6 +41,7 @@ pub(super) enum Values {
     /// Arrays and maps: where each ends, and the elements.
     List(Vec<i32>, Box<Column>),
     Struct(Vec<Column>),
+    Vector(VectorBuilder),
     /// A rare type, as texts that its input function has accepted.
     Other(Vec<Option<String>>),
 }
@@ -93,6 +95,7 @@ impl Values {
             DataType::Binary => Values::Binary(Slices::new()),
             t if *t == JSONB => Values::Json(Slices::new()),
             t if network::is_network(t) => Values::Network(vec![]),
+            t if vector::is_vector(t) => Values::Vector(VectorBuilder::default()),
             t if *t == UUID => Values::Uuid(vec![]),
             DataType::Date32 => Values::Date(vec![]),
             DataType::Time64(TimeUnit::Microsecond) => Values::Time(vec![]),
@@ -139,6 +142,7 @@ impl Values {
             Values::Interval(v) => v.push(IntervalMonthDayNano::ZERO),
             Values::List(ends, items) => ends.push(items.len() as i32),
             Values::Struct(fields) => fields.iter_mut().for_each(Column::push_blank),
+            Values::Vector(v) => v.push(None),
             Values::Other(v) => v.push(None),
         }
     }
@@ -166,6 +170,7 @@ impl Values {
                 items.truncate(ends[rows] as usize);
             }
             Values::Struct(fields) => fields.iter_mut().for_each(|field| field.truncate(rows)),
+            Values::Vector(v) => v.truncate(rows),
             Values::Other(v) => v.truncate(rows),
         }
     }
@@ -187,7 +192,7 @@ impl Values {
             Values::Interval(v) => v[a] == v[b],
             Values::Other(v) => v[a] == v[b],
             // These cannot be in a key.
-            Values::List(..) | Values::Struct(_) => true,
+            Values::List(..) | Values::Struct(_) | Values::Vector(_) => true,
         }
     }
 
@@ -234,6 +239,10 @@ impl Values {
             }
             (Values::Struct(columns), DataType::Struct(fields)) => {
                 Arc::new(StructArray::try_new(fields.clone(), columns.iter_mut().map(Column::finish).collect::<Result<_>>()?, valid)?)
+            }
+            (Values::Vector(v), _) => {
+                let (field, ends, elements, _) = std::mem::take(v).finish().into_parts();
+                Arc::new(arrow::array::LargeListArray::try_new(field, ends, elements, valid)?)
             }
             (Values::Other(v), _) => parse_column(data_type, &std::mem::take(v).iter().map(Option::as_deref).collect::<Vec<_>>())?,
             (Values::Timestamp(..) | Values::List(..) | Values::Struct(_), _) => {

@@ -23,7 +23,7 @@ fn message_text(name: &str, fields: &Fields, indent: &str) -> Result<String> {
     for (at, field) in fields.iter().enumerate() {
         let (label, element) = match (map::parts(field.data_type()), field.data_type()) {
             (Some([_, value]), _) => ("map", value),
-            (None, DataType::List(item)) => ("repeated ", item.data_type()),
+            (None, DataType::List(item) | DataType::LargeList(item)) => ("repeated ", item.data_type()),
             (None, other) => (if field.is_nullable() { "optional " } else { "" }, other),
         };
         let nested = format!("Struct{}", at + 1);
@@ -39,7 +39,7 @@ fn message_text(name: &str, fields: &Fields, indent: &str) -> Result<String> {
                 text += &message_text(&nested, fields, &format!("{indent}  "))?;
                 &nested
             }
-            DataType::List(_) => {
+            DataType::List(_) | DataType::LargeList(_) => {
                 let error = Error::unsupported(format!("column \"{}\" nests arrays or maps, which Protobuf cannot", field.name()));
                 return Err(error.with_hint("Convert it with to_jsonb()."));
             }

@@ -125,7 +125,7 @@ fn radix_sort(mut from: Vec<(u64, u32)>, bytes: usize) -> Vec<(u64, u32)> {
     let mut to = vec![(0, 0); from.len()];
     if from.len() < 1 << 16 || bytes < 2 {
         radix_passes(&mut from, &mut to, 0..bytes);
-        return if bytes % 2 == 0 { from } else { to };
+        return if bytes.is_multiple_of(2) { from } else { to };
     }
     // The highest byte first, so that the other passes happen in the cache.
     radix_passes(&mut from, &mut to, bytes - 1..bytes);
@@ -134,7 +134,7 @@ fn radix_sort(mut from: Vec<(u64, u32)>, bytes: usize) -> Vec<(u64, u32)> {
         radix_passes(bucket, &mut from[start..start + bucket.len()], 0..bytes - 1);
         start += bucket.len();
     }
-    if bytes % 2 == 0 { from } else { to }
+    if bytes.is_multiple_of(2) { from } else { to }
 }
 
 /// Each pass moves the entries to the other slice.

@@ -102,6 +102,9 @@ impl NodeKind {
             }
             NodeKind::DynamicFilter(filter) => filter.ids_mut(visit),
             NodeKind::AsOfJoin(join) => join.rows.ids_mut(visit),
+            NodeKind::VectorIndex(node) => [&mut node.pages, &mut node.entries].into_iter().for_each(|table| visit(Id::Table(table))),
+            NodeKind::Embed(node) => [&mut node.contents, &mut node.waiting].into_iter().for_each(|table| visit(Id::Table(table))),
+            NodeKind::History(node) => visit(Id::Table(&mut node.state)),
             NodeKind::PartialAgg(_) => {}
             NodeKind::RowId | NodeKind::Filter { .. } | NodeKind::Project { .. } | NodeKind::Expand(_) | NodeKind::Unnest(_) => {}
         }

@@ -10,6 +10,7 @@ mod capture;
 mod ids;
 mod join;
 mod materialize;
+mod models;
 mod ordered;
 mod recursion;
 mod rows;
@@ -21,6 +22,7 @@ pub use capture::CaptureNode;
 pub use ids::NextIds;
 pub use join::{IndexJoinNode, IndexJoinSide, IndexJoinTable, JoinKind, JoinNode, JoinSide};
 pub use materialize::{MaterializeMode, MaterializeNode};
+pub use models::{EmbedNode, HistoryNode, SegmentHead, VectorIndexNode};
 pub use ordered::{GroupAggNode, OrderedRows, Rank, TopNode, WindowNode};
 pub use recursion::{RecursionNode, RecursionStep, StepKind};
 pub use rows::{ExpandNode, UnnestNode};
@@ -180,6 +182,12 @@ pub enum NodeKind {
     AsOfJoin(#[serde(serialize_with = "needs::<13, _, _>")] Box<AsOfNode>),
     /// Sums up rows by group before an exchange.
     PartialAgg(#[serde(serialize_with = "needs::<16, _, _>")] Box<PartialAggNode>),
+    /// Maintains an HNSW index.
+    VectorIndex(#[serde(serialize_with = "needs::<16, _, _>")] Box<VectorIndexNode>),
+    /// `openai_embedding()`.
+    Embed(#[serde(serialize_with = "needs::<16, _, _>")] Box<EmbedNode>),
+    /// `history()`.
+    History(#[serde(serialize_with = "needs::<16, _, _>")] Box<HistoryNode>),
 }
 
 impl NodeKind {
@@ -204,6 +212,9 @@ impl NodeKind {
             NodeKind::DynamicFilter(_) => "DynamicFilter",
             NodeKind::AsOfJoin(_) => "AsOfJoin",
             NodeKind::PartialAgg(_) => "PartialAgg",
+            NodeKind::VectorIndex(_) => "VectorIndex",
+            NodeKind::Embed(_) => "Embed",
+            NodeKind::History(_) => "History",
         }
     }
 }

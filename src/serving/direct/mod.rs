@@ -1,15 +1,19 @@
-//! Runs direct plans on the session's own thread. `range` reads in key order.
+//! Runs direct plans on the session's own thread. `range` reads in key order, `nearest` by a vector index.
 //!
 //! A run gives up when it reads too much, or meets anything that its plan did not foresee. The query engine then answers, also with the right error.
 
+mod nearest;
 mod range;
+
+pub use eddyline_expr::direct::{Access, DirectPlan};
+pub use nearest::VectorSearch;
 
 use crate::pin::ReadPoint;
 use crate::reader::RelationReader;
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, BooleanArray, RecordBatch, RecordBatchOptions, UInt32Array, new_empty_array};
 use arrow::compute::{FilterBuilder, SortColumn, cast, concat, lexsort_to_indices, take, take_arrays};
 use arrow::datatypes::{DataType, Int64Type, SchemaRef};
-use eddyline_expr::direct::{Access, DirectPlan, DirectRead, Formula, KeyJoin, KeyValues};
+use eddyline_expr::direct::{DirectRead, Formula, KeyJoin, KeyValues};
 use eddyline_types::key::prefix_range;
 use eddyline_types::{Error, ErrorKind, Result};
 use futures::TryStreamExt;
@@ -75,8 +79,14 @@ struct DirectRun<'a> {
 }
 
 /// The result; `None`: the query engine has to compute it.
-pub async fn run(point: &ReadPoint, plan: &DirectPlan, parameters: &[ArrayRef], output: &SchemaRef) -> Result<Option<RecordBatch>> {
-    match (DirectRun { point, parameters, rows: 0, bytes: 0 }).result(plan, output).await {
+pub async fn run(
+    point: &ReadPoint,
+    search: Option<VectorSearch>,
+    plan: &DirectPlan,
+    parameters: &[ArrayRef],
+    output: &SchemaRef,
+) -> Result<Option<RecordBatch>> {
+    match (DirectRun { point, parameters, rows: 0, bytes: 0 }).result(plan, search, output).await {
         Ok(batch) => Ok(Some(batch)),
         Err(Stop::ForEngine) => Ok(None),
         Err(Stop::Failed(error)) => Err(error),
@@ -227,7 +237,7 @@ impl DirectRun<'_> {
         self.filtered(rows, &plan.filters)
     }
 
-    async fn result(mut self, plan: &DirectPlan, output: &SchemaRef) -> Step<RecordBatch> {
+    async fn result(mut self, plan: &DirectPlan, search: Option<VectorSearch>, output: &SchemaRef) -> Step<RecordBatch> {
         let (skip, fetch) = (self.count(plan.skip.as_ref())?.unwrap_or(0), self.count(plan.fetch.as_ref())?);
         let end = fetch.map(|fetch| fetch.saturating_add(skip));
         let mut rows = match &plan.access {
@@ -236,6 +246,10 @@ impl DirectRun<'_> {
                 self.completed(plan, first).await?
             }
             Access::Range(range) => Box::pin(self.in_order(plan, range, end.filter(|_| plan.sort.is_empty()))).await?,
+            Access::Nearest(read) => {
+                let (search, wanted) = search.zip(end).ok_or(Stop::ForEngine)?;
+                Box::pin(self.nearest(plan, read, &search, wanted)).await?
+            }
         };
         if rows.rows <= skip {
             return Ok(RecordBatch::new_empty(output.clone()));

@@ -22,11 +22,16 @@ const PROCEDURE: i32 = 1255;
 const TYPE: i32 = 1247;
 const OWN_SCHEMA: &str = "eddy_catalog";
 const OWN_EXTENSION: i32 = 14_001;
+const VECTOR_EXTENSION: i32 = 14_002;
+/// The release of pgvector whose statements and settings clients may expect.
+const VECTOR_VERSION: &str = "0.8.0";
 
-/// `pg_extension`: our own schema belongs to a built-in extension, so that dumps leave it out.
+/// `pg_extension`: our own schema and the type `vector` belong to built-in extensions, so that dumps leave them out.
 pub(super) fn extensions(_: &Catalog, rows: &mut Rows) -> Result<()> {
     let (name, version) = (("extname", text("eddyline")), ("extversion", text(env!("CARGO_PKG_VERSION"))));
-    rows.push(&[("oid", int(OWN_EXTENSION)), name, ("extowner", int(OWNER_OID)), ("extnamespace", int(11)), version])
+    rows.push(&[("oid", int(OWN_EXTENSION)), name, ("extowner", int(OWNER_OID)), ("extnamespace", int(11)), version])?;
+    let (name, version) = (("extname", text("vector")), ("extversion", text(VECTOR_VERSION)));
+    rows.push(&[("oid", int(VECTOR_EXTENSION)), name, ("extowner", int(OWNER_OID)), ("extnamespace", int(2200)), version])
 }
 
 /// The table of `pg_catalog` that lists an object.
@@ -57,12 +62,13 @@ pub(super) fn rules(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
 pub(super) fn dependencies(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
     let schemas = namespaces(catalog);
     let own = system_relations().filter(|(_, schema, _)| *schema == OWN_SCHEMA).map(|(oid, ..)| (CLASS, oid));
-    for (class, object) in own.chain([(NAMESPACE, namespace_oid(&schemas, OWN_SCHEMA))]) {
+    let own = own.chain([(NAMESPACE, namespace_oid(&schemas, OWN_SCHEMA))]).map(|(class, object)| (class, object, OWN_EXTENSION));
+    for (class, object, extension) in own.chain(super::types::VECTOR_OIDS.map(|oid| (TYPE, oid, VECTOR_EXTENSION))) {
         rows.push(&[
             ("classid", int(class)),
             ("objid", int(object)),
             ("refclassid", int(EXTENSION)),
-            ("refobjid", int(OWN_EXTENSION)),
+            ("refobjid", int(extension)),
             ("deptype", text("e")),
         ])?;
     }

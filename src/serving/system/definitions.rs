@@ -91,7 +91,7 @@ pub(super) fn functions(facts: &SessionFacts<'_>, origin: &Origin) -> Vec<Scalar
         ("eddy_regclass", |call| call.class_name().map(text)),
         ("obj_description", |call| call.description().map(text)),
         ("col_description", |call| call.column_description().map(text)),
-        ("eddy_type_name", |call| super::types::name(call.catalog, call.number(0)?, call.path).map(text)),
+        ("eddy_type_name", |call| super::types::name(call.catalog, call.number(0)?, call.number(1), call.path).map(text)),
     ];
     let function = |name: &str, data_type: DataType, answer: Answer| {
         let (view, path, qualify) = (origin.view.clone(), facts.search_path.to_vec(), facts.qualify);

@@ -115,7 +115,10 @@ fn jobs(origin: Origin) -> Arc<dyn TableProvider> {
             let (state, reason) = match (status(&job.status), domain) {
                 // It is to run and does not, or what it does cannot be made durable.
                 (("running", None), Some(d)) if d.phase != "running" => (d.phase.as_str(), d.last_error.as_deref()),
-                (("running", None), _) => ("running", sources.iter().filter(|s| s.job == job.id).find_map(|s| s.outage.as_deref())),
+                (("running", None), _) => {
+                    let of_source = sources.iter().filter(|s| s.job == job.id).find_map(|s| s.outage.as_deref());
+                    ("running", of_source.or_else(|| figure?.outage.as_deref()))
+                }
                 (told, _) => told,
             };
             rows.push(&[

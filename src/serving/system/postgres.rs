@@ -321,7 +321,7 @@ pub(super) fn attribute(catalog: &Catalog, of: i32, number: usize, column: &Colu
         ("attlen", int(length)),
         ("attnum", int(number as i32 + 1)),
         ("attcacheoff", int(-1)),
-        ("atttypmod", int(column.declared.as_ref().and_then(|of| of.precision).map_or(modifier, i32::from))),
+        ("atttypmod", int(column.declared.as_ref().and_then(|of| of.modifier()).unwrap_or(modifier))),
         ("attndims", int(i32::from(matches!(column.data_type, DataType::List(_))))),
         ("attbyval", flag(length > 0)),
         ("attalign", text("i")),

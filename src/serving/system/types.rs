@@ -4,11 +4,19 @@ use super::postgres;
 use super::rights::role_oid;
 use super::table::{Rows, flag, int, text};
 use arrow::datatypes::DataType;
+use eddyline_protocol::catalog::DEFAULT_SCHEMA;
+use eddyline_protocol::role::ROOT;
 use eddyline_protocol::{Catalog, ColumnDef, Relation, RelationKind};
+use eddyline_types::sql_types::PG_VECTOR;
 use eddyline_types::{Result, sql_types};
 
 /// Added to the object id of a user-defined type, gives that of its array type.
 const ARRAY_OFFSET: i32 = 500_000_000;
+
+/// Those of `vector` and `vector[]`.
+pub(super) const VECTOR_OIDS: [i32; 2] = [PG_VECTOR.oid as i32, PG_VECTOR.array_oid as i32];
+/// No value has the type `bit`, but pgvector's clients look it up.
+const BIT_OID: i32 = 1560;
 
 fn user_types(catalog: &Catalog) -> impl Iterator<Item = &Relation> {
     catalog.relations.values().map(AsRef::as_ref).filter(|relation| relation.kind == RelationKind::Type)
@@ -25,13 +33,17 @@ pub(super) fn oid_of_column(catalog: &Catalog, column: &ColumnDef) -> Option<i32
 
 pub(super) fn rows(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
     let namespaces = postgres::namespaces(catalog);
-    for relation in user_types(catalog) {
+    let own = user_types(catalog).map(|relation| {
         let oid = postgres::oid(relation);
-        let (kind, category, class) = if catalog.labels(relation.id).is_some() { ("e", "E", 0) } else { ("c", "C", oid) };
+        let kind = if catalog.labels(relation.id).is_some() { ("e", "E", 0) } else { ("c", "C", oid) };
+        ([oid, oid + ARRAY_OFFSET], [&relation.schema_name, &relation.name, &relation.owner].map(String::as_str), kind)
+    });
+    let vector = (VECTOR_OIDS, [DEFAULT_SCHEMA, PG_VECTOR.name, ROOT], ("b", "U", 0));
+    for ([oid, array_oid], [schema, name, owner], (kind, category, class)) in own.chain([vector]) {
         let common = [
             ("tableoid", int(postgres::system_oid("pg_type").unwrap_or(0))),
-            ("typnamespace", int(postgres::namespace_oid(&namespaces, &relation.schema_name))),
-            ("typowner", int(role_oid(catalog, &relation.owner))),
+            ("typnamespace", int(postgres::namespace_oid(&namespaces, schema))),
+            ("typowner", int(role_oid(catalog, owner))),
             ("typlen", int(-1)),
             ("typisdefined", flag(true)),
             ("typnotnull", flag(false)),
@@ -43,8 +55,8 @@ pub(super) fn rows(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
         ];
         let names = ["oid", "typname", "typtype", "typcategory", "typrelid", "typelem", "typarray"];
         for values in [
-            [int(oid), text(&relation.name), text(kind), text(category), int(class), int(0), int(oid + ARRAY_OFFSET)],
-            [int(oid + ARRAY_OFFSET), text(format!("_{}", relation.name)), text("b"), text("A"), int(0), int(oid), int(0)],
+            [int(oid), text(name), text(kind), text(category), int(class), int(0), int(array_oid)],
+            [int(array_oid), text(format!("_{name}")), text("b"), text("A"), int(0), int(oid), int(0)],
         ] {
             rows.push(&names.into_iter().zip(values).chain(common.clone()).collect::<Vec<_>>())?;
         }
@@ -65,7 +77,12 @@ pub(super) fn with_oid(catalog: &Catalog, oid: i32) -> Option<&Relation> {
 }
 
 /// The name of a type that datafusion-pg-catalog's `format_type` does not know.
-pub(super) fn name(catalog: &Catalog, oid: i32, search_path: &[String]) -> Option<String> {
+pub(super) fn name(catalog: &Catalog, oid: i32, modifier: Option<i32>, search_path: &[String]) -> Option<String> {
+    if let Some(at) = VECTOR_OIDS.iter().position(|own| *own == oid) {
+        let schema = if search_path.iter().any(|schema| schema == DEFAULT_SCHEMA) { "" } else { "public." };
+        let length = modifier.filter(|length| *length > 0).map(|length| format!("({length})")).unwrap_or_default();
+        return Some(format!("{schema}vector{length}{}", ["", "[]"][at]));
+    }
     let builtin = sql_types::from_oid(oid as u32).map(|of| sql_types::sql_name(&of));
     let builtin = builtin.filter(|name| name.starts_with("inet") || name.starts_with("cidr") || name == "interval[]");
     let record = (oid as u32 == sql_types::PG_RECORD.oid).then(|| "record".to_owned());
@@ -76,5 +93,7 @@ pub(super) fn name(catalog: &Catalog, oid: i32, search_path: &[String]) -> Optio
 pub(super) fn oid(catalog: &Catalog, name: &str, search_path: &[String]) -> Option<i32> {
     let builtin = sql_types::parse_name(name.replace('"', "").trim_start_matches("pg_catalog.")).map(|of| sql_types::oid(&of) as i32);
     let (element, offset) = name.strip_suffix("[]").map_or((name, 0), |element| (element, ARRAY_OFFSET));
+    let for_pgvector = [("public.vector", VECTOR_OIDS[0]), ("_vector", VECTOR_OIDS[1]), ("bit", BIT_OID)];
+    let builtin = builtin.or_else(|| for_pgvector.iter().find(|(known, _)| *known == name).map(|(_, oid)| *oid));
     builtin.or_else(|| catalog.named(element, search_path).filter(|of| of.kind == RelationKind::Type).map(|of| postgres::oid(of) + offset))
 }

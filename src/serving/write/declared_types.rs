@@ -1,4 +1,4 @@
-//! Written values must fit their columns' declared types: text lengths, time precisions and enum labels, also in arrays and fields.
+//! Written values must fit their columns' declared types: text lengths, time precisions, vector lengths and enum labels, also in arrays and fields.
 
 use arrow::array::{Array, Int32Array, StructArray};
 use arrow::array::{ArrayRef, AsArray, RecordBatch, StringArray};
@@ -6,6 +6,7 @@ use eddyline_expr::functions::enums::{map_elements, unknown_label};
 use eddyline_protocol::control::DmlKind;
 use eddyline_protocol::{ColumnDef, Relation, TextLength};
 use eddyline_types::Result;
+use eddyline_types::vector::{Vectors, check_length};
 use std::sync::Arc;
 
 /// Rows that a statement writes (as for [`crate::write::rows::DmlRequest::rows`]) as their columns store them. Errors: 22001, 22P02.
@@ -34,6 +35,9 @@ fn conforming(column: &ArrayRef, definition: &ColumnDef) -> Result<ArrayRef> {
         if let Some(rows) = values.as_struct_opt() {
             let fields = rows.columns().iter().zip(&declared.fields).map(|(field, definition)| conforming(field, definition));
             return Ok(Arc::new(StructArray::try_new(rows.fields().clone(), fields.collect::<Result<_>>()?, rows.nulls().cloned())?));
+        }
+        if let Some(length) = declared.dimensions {
+            return Vectors::new(values).iter().flatten().try_for_each(|value| check_length(value, length.into())).map(|()| values.clone());
         }
         let digits = Int32Array::from(vec![declared.precision.map_or(6, i32::from); values.len()]);
         eddyline_expr::functions::evaluate("eddy_round_time", vec![values.clone(), Arc::new(digits)])

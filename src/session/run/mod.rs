@@ -18,6 +18,7 @@ pub mod recover;
 pub mod roles;
 pub mod settings;
 pub mod store;
+mod vectors;
 
 use crate::ddl;
 use crate::outcome::{Outcome, Tag};

@@ -2,7 +2,7 @@
 
 use crate::draft::StoredView;
 use crate::outcome::{Notice, Outcome, Tag};
-use crate::run::settings;
+use crate::run::{settings, vectors};
 use crate::session::Session;
 use crate::write::{commit, isolation, locks};
 use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
@@ -43,6 +43,14 @@ async fn profiled(
     cancel: &Cancel,
     profile: Option<&Profile>,
 ) -> Result<Outcome> {
+    let completed;
+    let parameters = match select.embeddings.is_empty() {
+        true => parameters,
+        false => {
+            completed = Box::pin(vectors::with_embeddings(session, select, parameters, cancel)).await?;
+            &completed
+        }
+    };
     let point = if select.locking.is_empty() {
         pin(session, &select.reads, cancel).await?
     } else {
@@ -64,7 +72,8 @@ async fn profiled(
     let (optimize, without_rule) =
         (session.variables.is_on("eddy_optimizer"), session.variables.get("eddy_disabled_rule").unwrap_or_default());
     if let Some(plan) = select.direct.as_ref().filter(|_| optimize && without_rule.is_empty() && profile.is_none())
-        && let Some(batch) = cancel.race(Box::pin(direct::run(&point, plan, parameters, &select.query.output))).await?
+        && let Some(batch) =
+            cancel.race(Box::pin(direct::run(&point, vectors::search(session, plan), plan, parameters, &select.query.output))).await?
     {
         return Ok(Outcome::batch(Tag::Rows(select.tag), batch).at(epoch).with_notices(warnings));
     }

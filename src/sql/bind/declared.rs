@@ -7,7 +7,7 @@ use crate::parse::nested_types::SEPARATOR;
 use arrow::datatypes::{DataType, Field};
 use eddyline_protocol::declared::DeclaredType;
 use eddyline_protocol::{ColumnDef, RelationKind, TextLength};
-use eddyline_types::{Error, Result, SqlState, map, sql_types};
+use eddyline_types::{Error, Result, SqlState, map, sql_types, vector};
 use sqlparser::ast::{self, ArrayElemTypeDef, DataType as Sql};
 use std::sync::Arc;
 
@@ -57,6 +57,14 @@ impl Binder<'_> {
                 let length = element.length.map(|length| TextLength { blanks_ignored: false, ..length });
                 Ok(ColumnDef { data_type: DataType::new_list(element.data_type, true), length, ..element })
             }
+            (Sql::Custom(name, modifiers), Ok(of)) if vector::is_vector(&of) => match types::dimensions(modifiers)? {
+                // A user's type of this name comes first.
+                None => Ok(self.user_type(name)?.unwrap_or_else(|| ColumnDef::new("", of))),
+                dimensions => Ok(ColumnDef {
+                    declared: Some(Arc::new(DeclaredType { dimensions, ..DeclaredType::default() })),
+                    ..ColumnDef::new("", of)
+                }),
+            },
             (Sql::Custom(name, modifiers), Err(unknown)) if modifiers.is_empty() => match path(name)?[0].strip_prefix(SEPARATOR) {
                 Some(parts) => self.nested_type(&parts.split(SEPARATOR).collect::<Vec<_>>(), depth),
                 None => self.named_type(name)?.ok_or(unknown),
@@ -91,6 +99,11 @@ impl Binder<'_> {
             }
             _ => Err(Error::user(SqlState::SYNTAX_ERROR, "MAP takes a key type and a value type")),
         }
+    }
+
+    fn user_type(&self, name: &ast::ObjectName) -> Result<Option<ColumnDef>> {
+        let is_type = self.find(&self.qualified(name)?).is_some_and(|relation| relation.kind == RelationKind::Type);
+        if is_type { self.named_type(name) } else { Ok(None) }
     }
 
     /// A type of CREATE TYPE, or the row type of a table or view.

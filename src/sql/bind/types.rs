@@ -3,7 +3,7 @@
 use arrow::datatypes::{DataType, Field, IntervalUnit, TimeUnit};
 use eddyline_expr::pg_types;
 use eddyline_protocol::TextLength;
-use eddyline_types::{Error, Result, SqlState, network, sql_types};
+use eddyline_types::{Error, Result, SqlState, network, sql_types, vector};
 use sqlparser::ast::{ArrayElemTypeDef, CharacterLength, DataType as Sql, ExactNumberInfo, TimezoneInfo};
 use std::sync::Arc;
 
@@ -67,6 +67,18 @@ pub(crate) fn text_length(sql: &Sql) -> Result<Option<TextLength>> {
     }
 }
 
+/// The `n` of `vector(n)`.
+pub(crate) fn dimensions(modifiers: &[String]) -> Result<Option<u16>> {
+    let wrong = |message: String| Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, message));
+    match modifiers.iter().map(|given| given.parse::<u64>().ok()).collect::<Vec<_>>()[..] {
+        [] => Ok(None),
+        [Some(0)] => wrong("dimensions for type vector must be at least 1".into()),
+        [Some(length)] if length <= vector::MAX_DIMENSIONS as u64 => Ok(Some(length as u16)),
+        [Some(_)] => wrong(format!("dimensions for type vector cannot exceed {}", vector::MAX_DIMENSIONS)),
+        _ => wrong("invalid type modifier".into()),
+    }
+}
+
 /// Names that the parser does not know as types: those of the system catalog.
 fn custom(name: &str) -> Result<DataType> {
     Ok(match name.strip_prefix("pg_catalog.").unwrap_or(name) {
@@ -88,6 +100,7 @@ fn custom(name: &str) -> Result<DataType> {
         "bytea" => DataType::Binary,
         "json" | "jsonb" => sql_types::JSONB,
         "uuid" => sql_types::UUID,
+        "vector" | "public.vector" => vector::data_type(),
         "inet" => network::INET,
         "cidr" => network::CIDR,
         other => match other.strip_prefix('_').filter(|element| !element.starts_with('_')).map(custom) {
@@ -102,6 +115,7 @@ fn unknown(name: &str) -> Error {
         "serial" | "bigserial" | "timetz" | "money" | "xml" | "hstore" => {
             Error::unsupported(format!("type {name} is not supported")).with_hint("Use VARCHAR or BIGINT.")
         }
+        "halfvec" | "sparsevec" => Error::unsupported(format!("type {name} is not supported")).with_hint("Use vector."),
         _ if name.starts_with(crate::parse::nested_types::SEPARATOR) => Error::unsupported("STRUCT and MAP are not supported here"),
         _ => Error::user(SqlState::UNDEFINED_OBJECT, format!("type \"{name}\" does not exist")),
     }

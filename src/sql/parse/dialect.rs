@@ -74,6 +74,11 @@ fn is_computed_escape(parser: &Parser<'_>) -> bool {
         && !is_word(second, "from")
 }
 
+/// `<+>`, which the tokenizer takes apart.
+fn is_l1_distance(parser: &Parser<'_>) -> bool {
+    matches!(parser.peek_tokens_ref().map(|token| &token.token), [Token::Lt, Token::Plus, Token::Gt])
+}
+
 /// Expressions of PostgreSQL that start with a word which sqlparser would take for a column or call.
 fn keyword_prefix(parser: &mut Parser<'_>) -> Result<Option<Expr>, ParserError> {
     let [first, second, _, _, fifth] = parser.peek_tokens_ref().map(|token| &token.token);
@@ -164,6 +169,11 @@ impl Dialect for Postgres {
             let (left, op) = (Box::new(left.clone()), BinaryOperator::Custom("ESCAPE".into()));
             return Some(parser.parse_subexpr(precedence).map(|right| Expr::BinaryOp { left, op, right: Box::new(right) }));
         }
+        if is_l1_distance(parser) {
+            (0..3).for_each(|_| parser.advance_token());
+            let (left, op) = (Box::new(left.clone()), BinaryOperator::Custom("<+>".into()));
+            return Some(parser.parse_subexpr(precedence).map(|right| Expr::BinaryOp { left, op, right: Box::new(right) }));
+        }
         // The parser takes ANY and ALL behind comparisons only.
         if let [op @ (Token::CustomBinaryOperator(_) | Token::ShiftLeft | Token::ShiftRight | Token::Overlap), word, Token::LParen] =
             parser.peek_tokens_ref().map(|token| &token.token)
@@ -191,7 +201,8 @@ impl Dialect for Postgres {
     /// Regular expressions and `OPERATOR(...)` are operators like all others, not comparisons.
     fn get_next_precedence(&self, parser: &Parser<'_>) -> Option<Result<u8, ParserError>> {
         match &parser.peek_token_ref().token {
-            Token::Tilde | Token::TildeAsterisk | Token::ExclamationMarkTilde | Token::ExclamationMarkTildeAsterisk => {
+            Token::Lt if is_l1_distance(parser) => Some(Ok(STOCK.prec_value(Precedence::PgOther))),
+            Token::Tilde | Token::TildeAsterisk | Token::ExclamationMarkTilde | Token::ExclamationMarkTildeAsterisk | Token::Spaceship => {
                 Some(Ok(STOCK.prec_value(Precedence::PgOther)))
             }
             Token::Word(w) if w.keyword == Keyword::OPERATOR => Some(Ok(STOCK.prec_value(Precedence::PgOther))),

@@ -6,8 +6,9 @@ use eddyline_protocol::constraint::Deferral;
 use eddyline_types::{Error, Result};
 use sqlparser::ast::{self, ObjectName};
 use sqlparser::tokenizer::Token;
+use std::collections::BTreeMap;
 
-/// `CREATE [UNIQUE] INDEX [CONCURRENTLY] [[IF NOT EXISTS] name] ON table [USING btree] (keys) [INCLUDE (columns)] [WHERE condition]`.
+/// `CREATE [UNIQUE] INDEX [CONCURRENTLY] [[IF NOT EXISTS] name] ON table [USING method] (keys) [INCLUDE (columns)] [WHERE condition]`.
 #[derive(Clone, Debug)]
 pub(crate) struct IndexTree {
     pub name: Option<String>,
@@ -20,6 +21,8 @@ pub(crate) struct IndexTree {
     pub are_nulls_equal: bool,
     /// It stands for a UNIQUE constraint.
     pub constraint: Option<Deferral>,
+    /// USING and WITH, unless it is a B-tree.
+    pub method: Option<(String, BTreeMap<String, String>)>,
 }
 
 /// `column | (expression) [class] [ASC | DESC] [NULLS FIRST | LAST]`.
@@ -51,21 +54,22 @@ pub(super) fn parse_index(c: &mut Cursor<'_>) -> Result<Option<IndexTree>> {
     c.expect_words(&["on"])?;
     c.eat_words(&["only"]);
     let table = c.object_name()?;
-    if c.eat_words(&["using"]) {
-        let method = c.identifier()?;
-        if !matches!(method.as_str(), "btree" | "hash") {
-            return Err(Error::unsupported(format!("indexes of kind {method} are not supported")).with_hint("Leave USING out."));
-        }
+    let method = if c.eat_words(&["using"]) { Some(c.identifier()?) } else { None };
+    let method = method.filter(|method| !matches!(method.as_str(), "btree" | "hash"));
+    if let Some(method) = method.as_ref().filter(|method| !matches!(method.as_str(), "hnsw" | "ivfflat" | "flat" | "gin")) {
+        return Err(Error::unsupported(format!("indexes of kind {method} are not supported")).with_hint("Leave USING out."));
     }
     let keys = keys(c)?;
     let included = if c.eat_words(&["include"]) { name_list(c)? } else { Vec::new() };
     let are_nulls_equal = constraints::are_nulls_equal(c);
-    if c.eat_words(&["with"]) && options(c)?.keys().any(|name| !matches!(name.as_str(), "fillfactor" | "deduplicate_items")) {
+    let options = if c.eat_words(&["with"]) { options(c)? } else { BTreeMap::new() };
+    if method.is_none() && options.keys().any(|name| !matches!(name.as_str(), "fillfactor" | "deduplicate_items")) {
         return Err(c.refuse("this storage parameter of an index"));
     }
+    let method = method.map(|method| (method, options));
     let mut predicate = if c.eat_words(&["where"]) { Some(c.sqlparser(|p| p.parse_expr())?) } else { None };
     predicate.iter_mut().try_for_each(check_depth)?;
-    Ok(Some(IndexTree { name, if_not_exists, table, keys, included, predicate, is_unique, are_nulls_equal, constraint: None }))
+    Ok(Some(IndexTree { name, if_not_exists, table, keys, included, predicate, is_unique, are_nulls_equal, constraint: None, method }))
 }
 
 /// `(key, ..)`.

@@ -272,6 +272,8 @@ fn parse_tree(c: &mut Cursor<'_>) -> Result<Tree> {
     }
     if let Some(tree) = database::parse(c)? {
         return Ok(Tree::Database(tree));
+    } else if c.eat_words(&["create", "extension"]) {
+        return parse_extension(c);
     } else if c.at_words(&["create"]) {
         if let Some(tree) = create::parse_create(c)? {
             return Ok(tree);
@@ -332,6 +334,21 @@ fn parse_tree(c: &mut Cursor<'_>) -> Result<Tree> {
     let mut statement = if c.at_words(&["insert"]) { parse_insert(c)? } else { c.sqlparser(|p| p.parse_statement())? };
     check_depth(&mut statement)?;
     Ok(Tree::Sql(Box::new(statement)))
+}
+
+/// pgvector's type and index are built in, in the schema `public`.
+fn parse_extension(c: &mut Cursor<'_>) -> Result<Tree> {
+    c.if_not_exists();
+    let name = c.identifier()?;
+    if name != "vector" {
+        return Err(Error::unsupported(format!("extension \"{name}\" is not supported")).with_hint("The only extension is vector."));
+    }
+    c.eat_words(&["with"]);
+    if c.eat_words(&["schema"]) && c.identifier()? != "public" {
+        return Err(Error::unsupported("extension \"vector\" in a schema other than public is not supported"));
+    }
+    c.eat_words(&["cascade"]);
+    Ok(Tree::Nothing { tag: "CREATE EXTENSION" })
 }
 
 /// INSERT, also with OVERRIDING SYSTEM VALUE, which sqlparser does not know: the tree says `overwrite` then, which is Hive's.

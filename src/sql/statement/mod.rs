@@ -96,6 +96,12 @@ pub trait SystemTables: Send + Sync {
         Ok(())
     }
 
+    /// Refuses wrong options of `openai_embedding()`.
+    fn check_endpoint(&self, spec: &eddyline_protocol::ConnectorSpec) -> eddyline_types::Result<()> {
+        let _ = spec;
+        Ok(())
+    }
+
     /// Names of all tables of a system schema, for hints; may be empty.
     fn table_names(&self, schema: &str) -> Vec<String> {
         let _ = schema;
@@ -344,6 +350,17 @@ pub struct SelectQuery {
     pub tag: &'static str,
     /// FOR UPDATE and its kin.
     pub locking: Vec<Locking>,
+    /// The plan has a further parameter for each of these.
+    pub embeddings: Vec<QueryEmbedding>,
+}
+
+/// A call of `openai_embedding()` that has one value for a whole query.
+#[derive(Clone, Debug)]
+pub struct QueryEmbedding {
+    /// Who is asked.
+    pub endpoint: eddyline_protocol::ConnectorSpec,
+    /// Over the query's parameters.
+    pub text: Arc<eddyline_expr::direct::Formula>,
 }
 
 /// Rows that a SELECT locks in a transaction block.

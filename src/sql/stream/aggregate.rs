@@ -8,6 +8,7 @@ use datafusion::logical_expr::expr::{AggregateFunction, GroupingSet};
 use datafusion::logical_expr::{Aggregate, Expr as Logical, ExprSchemable, lit};
 use eddyline_expr::encode::{column_name, encode_positional};
 use eddyline_expr::errors::from_datafusion;
+use eddyline_expr::vector_totals;
 use eddyline_protocol::codec::PACKED;
 use eddyline_protocol::plan::{AggFunction, Expr, OrderedSetCall, OrderedSetKind};
 use eddyline_types::{Error, Result};
@@ -289,8 +290,8 @@ fn kind(function: &AggregateFunction) -> Option<AggFunction> {
     }
     match function.func.name() {
         "count" => Some(AggFunction::Count),
-        "sum" => Some(AggFunction::Sum),
-        "avg" => Some(AggFunction::Avg),
+        "sum" | vector_totals::SUM => Some(AggFunction::Sum),
+        "avg" | vector_totals::AVG => Some(AggFunction::Avg),
         "min" => Some(AggFunction::Min),
         "max" => Some(AggFunction::Max),
         "bool_and" => Some(AggFunction::BoolAnd),

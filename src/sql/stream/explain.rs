@@ -193,6 +193,7 @@ fn node(plan: &StreamPlan, depth: usize, lines: &mut Vec<String>) {
         }
         Op::Watermarks(own) => format!("Watermarks of {}{}", own.relation.name, if own.is_checked { ", late rows set aside" } else { "" }),
         Op::DynamicFilter(filter) => dynamic_filter(filter, plan),
+        Op::Model(op) => op.describe(),
         Op::Union => "Union".to_string(),
         Op::Exchange { hash } if hash.is_empty() => "Exchange to one shard".to_string(),
         Op::Exchange { hash } => format!("Exchange by {}", names(plan, hash)),
@@ -340,9 +341,13 @@ fn fragments(graph: &FragmentGraph, catalog: &Catalog, lines: &mut Vec<String>) 
                 NodeKind::Materialize(m) => format!("  [table {}; {:?}]", m.table, m.mode),
                 NodeKind::RowId | NodeKind::Filter { .. } | NodeKind::Project { .. } => String::new(),
                 NodeKind::Expand(_) | NodeKind::Unnest(_) | NodeKind::DeriveWatermarks(_) | NodeKind::PartialAgg(_) => String::new(),
-                NodeKind::Watermark(_) | NodeKind::LateRows(_) | NodeKind::DynamicFilter(_) | NodeKind::AsOfJoin(_) => {
-                    node.kind.tables().iter().map(|table| format!("  [state table {table}]")).collect()
-                }
+                NodeKind::Watermark(_)
+                | NodeKind::LateRows(_)
+                | NodeKind::DynamicFilter(_)
+                | NodeKind::AsOfJoin(_)
+                | NodeKind::VectorIndex(_)
+                | NodeKind::Embed(_)
+                | NodeKind::History(_) => node.kind.tables().iter().map(|table| format!("  [state table {table}]")).collect(),
             };
             lines.push(format!("    {}{state}", node.kind.name()));
         }

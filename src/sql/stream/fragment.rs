@@ -247,6 +247,7 @@ impl Builder {
                 )
             }
             Op::TemporalJoin(join) => self.open_temporal_join(plan, join),
+            Op::Model(op) => self.open_model(plan, op),
             Op::Watermarks(own) => self.open_watermarks(plan, own),
             Op::DynamicFilter(filter) => self.open_dynamic_filter(plan, filter),
             Op::Recursion { distinct, steps } => self.open_recursion(plan, *distinct, steps),

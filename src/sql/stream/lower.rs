@@ -7,6 +7,7 @@ use super::table::source_plan;
 use super::time::filter::{clock_filter, has_now};
 use super::time::inputs::with_watermarks;
 use super::time::temporal;
+use crate::bind::expr::embeddings;
 use crate::encode::encode_expr;
 use arrow::datatypes::{DataType, Field};
 use datafusion::common::tree_node::TreeNodeRecursion;
@@ -130,7 +131,7 @@ impl Lower<'_> {
         }
         let table = relation.table.and_then(|t| self.catalog.table(t));
         let table = table.ok_or_else(|| Error::internal(format!("relation {} has no table", relation.name)))?;
-        let mut columns = wanted;
+        let mut columns = if source.is_history { (0..relation.columns.len()).collect() } else { wanted };
         let has_key = !relation.key.is_empty() || table.key.is_empty();
         if need_key && has_key {
             let missing: Vec<usize> = relation.key.iter().filter(|k| !columns.contains(k)).copied().collect();
@@ -146,7 +147,11 @@ impl Lower<'_> {
             columns.iter().map(|c| &relation.columns[*c]).map(|c| Field::new(&c.name, c.data_type.clone(), c.nullable)).collect();
         let append_only = relation.append_only;
         let op = Op::Backfill { relation: relation.clone(), columns: columns.clone() };
-        Ok(with_watermarks(StreamPlan { op, inputs: Vec::new(), schema, key, append_only, dist }, &relation, &columns, &mut self.origins))
+        let rows = StreamPlan { op, inputs: Vec::new(), schema, key, append_only, dist };
+        if source.is_history {
+            return super::models::history(rows, scan.projection.clone().unwrap_or_else(|| (0..source.schema.fields().len()).collect()));
+        }
+        Ok(with_watermarks(rows, &relation, &columns, &mut self.origins))
     }
 
     fn project(&mut self, projection: &Projection, need_key: bool) -> Result<StreamPlan> {
@@ -160,8 +165,12 @@ impl Lower<'_> {
         let read: Vec<usize> =
             projection.expr.iter().flat_map(|e| e.column_refs()).filter_map(|c| schema.index_of_column(c).ok()).collect();
         without_rank(&mut input, |column| read.contains(&column));
-        let exprs = projection.expr.iter().map(|e| expression(e, schema)).collect::<Result<Vec<_>>>()?;
-        let plain = projection.expr.iter().map(|e| plain_column(e, schema)).collect::<Vec<_>>();
+        let (mut logical, mut schema) = (projection.expr.clone(), schema.as_ref().clone());
+        if logical.iter().any(|e| e.has(|part| embeddings::as_call(part).is_some())) {
+            (input, schema) = super::models::embed(input, &schema, &mut logical)?;
+        }
+        let exprs = logical.iter().map(|e| expression(e, &schema)).collect::<Result<Vec<_>>>()?;
+        let plain = logical.iter().map(|e| plain_column(e, &schema)).collect::<Vec<_>>();
         let fields = projection.schema.fields().iter().map(|f| f.as_ref().clone()).collect();
         project_plan(input, exprs, plain, fields, need_key)
     }
@@ -317,6 +326,8 @@ fn check_except(expr: &Logical, allowed: &str) -> Result<()> {
                 if of_time {
                     let instead = "A view can compare a column with it in WHERE or HAVING, as in ts > now() - INTERVAL '1 hour'.";
                     Some(refused(&format!("{name}() outside a filter"), instead))
+                } else if name == eddyline_expr::functions::EMBEDDING {
+                    Some(refused("openai_embedding() outside a select list", "Compute it in the select list of a subquery."))
                 } else if name == PROCTIME {
                     Some(refused("proctime()", "Give the source or table a generated column: seen_at timestamptz AS proctime()."))
                 } else if f.func.signature().volatility == Volatility::Volatile {

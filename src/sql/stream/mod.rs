@@ -2,7 +2,7 @@
 //!
 //! Reading order: [`optimize`] (DataFusion's rules that we want), [`plan`] (our operators as a tree, with keys and distribution),
 //! [`lower`], [`aggregate`], [`ordered`], [`join`] and [`recursion`] (from logical plans to that tree), [`fragment`] (from the tree to fragments, edges and state
-//! tables), [`table`] (the job of a base table), [`sink`] (that of a sink), [`time`] (watermarks and what uses them), [`explain`].
+//! tables), [`table`] (the job of a base table), [`sink`] (that of a sink), [`time`] (watermarks and what uses them), `models` (vector indexes, embeddings, history), [`explain`].
 //!
 //! Invariant of the tree: a node's columns begin with those of the logical plan that it stands for, in order; hidden key columns follow.
 
@@ -14,6 +14,7 @@ pub(crate) mod hash_agg;
 mod index_join;
 mod join;
 pub(crate) mod lower;
+mod models;
 pub(crate) mod optimize;
 pub(crate) mod ordered;
 mod panes;

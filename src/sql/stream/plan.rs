@@ -105,6 +105,7 @@ pub(crate) enum Op {
         distinct: bool,
         steps: Vec<Step>,
     },
+    Model(Box<super::models::ModelOp>),
     /// All rows of all inputs.
     Union,
     /// Spreads rows by these columns; none: all to one shard.

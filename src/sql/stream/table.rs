@@ -13,7 +13,7 @@ use datafusion::common::DFSchema;
 use datafusion::logical_expr::Expr as Logical;
 use eddyline_expr::errors::from_datafusion;
 use eddyline_protocol::catalog::{DEFAULT_SCHEMA, Index};
-use eddyline_protocol::constraint::KeyPart;
+use eddyline_protocol::constraint::{IndexMethod, KeyPart};
 use eddyline_protocol::plan::{LateColumn, MaterializeMode, MaterializeNode, Parallelism};
 use eddyline_protocol::role::ROOT;
 use eddyline_protocol::{Catalog, ColumnDef, FragmentGraph, Head, NodeKind, Relation};
@@ -167,6 +167,9 @@ pub(crate) fn plan_index(index: &Relation, table: &Arc<Relation>, of: &Index) ->
     let schema: Vec<Field> = table.columns.iter().map(|c| Field::new(&c.name, c.data_type.clone(), true)).collect();
     let op = Op::Backfill { relation: table.clone(), columns: (0..table.columns.len()).collect() };
     let mut rows = StreamPlan { op, inputs: Vec::new(), schema, key: None, append_only: table.append_only, dist: Dist::Any };
+    if of.details.method != IndexMethod::Btree {
+        return super::models::plan_index(index, table, of, rows);
+    }
     let mut key: Vec<usize> = of.columns.iter().chain(table.key.iter().filter(|k| !of.columns.contains(k))).copied().collect();
     if !of.is_covering() {
         let parts = of.keys().into_iter().map(|key| key.value).chain(table.key.iter().copied().map(KeyPart::Column));

@@ -221,7 +221,9 @@ pub(crate) fn check_graph(graph: &eddyline_protocol::FragmentGraph) {
                     assert_eq!(types(&node.schema), types(&schema));
                 }
                 NodeKind::PartialAgg(agg) => assert!(agg.calls.iter().all(|call| call.multiset.is_none())),
-                NodeKind::RowId | NodeKind::Sink { .. } => {}
+                NodeKind::Embed(_) => assert_eq!(node.schema.fields().len(), schema.fields().len() + 1),
+                NodeKind::History(_) => assert_eq!(node.schema.fields().len(), schema.fields().len() + 2),
+                NodeKind::RowId | NodeKind::Sink { .. } | NodeKind::VectorIndex(_) => {}
             }
             schema = node.schema.clone();
         }

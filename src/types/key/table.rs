@@ -3,7 +3,7 @@
 //! The vnode is always that of [`crate::vnode::of_columns`] over the distribution columns, whatever order the key has.
 
 use super::encode::{self, hashes_as_key};
-use super::{KeyCodec, KeyField, KeyRange, decode, prefix_range};
+use super::{KeyCodec, KeyField, KeyRange, prefix_range, stored_type, without_vectors};
 use crate::vnode::{self, VNODE_COUNT, VNode};
 use crate::{Error, Result};
 use arrow::array::{Array, ArrayRef, BinaryArray};
@@ -26,7 +26,8 @@ impl TableKeyCodec {
     /// A codec for a table whose first `distribution` key columns decide the vnode.
     pub fn new(fields: Vec<KeyField>, distribution: usize) -> Result<Self> {
         assert!(distribution <= fields.len(), "the distribution key is a prefix of the key");
-        let hashes_key = fields[..distribution].iter().all(|f| f.order() == encode::Order::ASCENDING && hashes_as_key(&f.data_type));
+        let hashes_key =
+            fields[..distribution].iter().all(|f| f.order() == encode::Order::ASCENDING && hashes_as_key(&stored_type(&f.data_type)));
         Ok(TableKeyCodec { codec: KeyCodec::new(fields)?, distribution, hashes_key })
     }
 
@@ -57,7 +58,7 @@ impl TableKeyCodec {
             return Err(Error::internal("a table key needs all its distribution columns"));
         }
         self.codec.check(columns, rows)?;
-        let orders = self.codec.orders();
+        let (orders, columns) = (self.codec.orders(), &*without_vectors(columns)?);
         if self.distribution > 0 && self.hashes_key {
             return encode::encode_hashed(columns, &orders, rows, self.distribution);
         }
@@ -72,7 +73,7 @@ impl TableKeyCodec {
     /// Prefixes of table keys on one given vnode, whatever the columns hash to. `columns` are the first key columns, possibly none.
     pub fn encode_prefix(&self, columns: &[ArrayRef], rows: usize, vnode: VNode) -> Result<BinaryArray> {
         self.codec.check(columns, rows)?;
-        encode::encode_placed(columns, &self.codec.orders(), &vec![vnode; rows])
+        encode::encode_placed(&without_vectors(columns)?, &self.codec.orders(), &vec![vnode; rows])
     }
 
     /// The ranges of table keys whose first key columns equal the given values (`columns`: one row each, possibly none):
@@ -109,6 +110,6 @@ impl TableKeyCodec {
                 return Err(Error::corruption("a table key does not start with a vnode"));
             }
         }
-        decode::decode(&self.codec.fields, keys, VNODE_BYTES)
+        self.codec.decode_after(keys, VNODE_BYTES)
     }
 }

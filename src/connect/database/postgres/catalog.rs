@@ -37,6 +37,8 @@ fn sql_type(name: &str, modifier: i64) -> String {
         "numeric" if precision <= NUMERIC_DIGITS && scale <= precision => format!("numeric({precision}, {scale})"),
         "numeric" if precision - scale <= NUMERIC_DIGITS && scale <= NUMERIC_DIGITS => "numeric".into(),
         "bpchar" if modifier >= 0 => format!("char({})", modifier - 4),
+        "vector" if modifier > 0 => format!("vector({modifier})"),
+        "vector" => name.into(),
         "json" => "jsonb".into(),
         "oid" => "int8".into(),
         "bool" | "int2" | "int4" | "int8" | "float4" | "float8" | "bytea" | "jsonb" | "uuid" | "inet" | "cidr" => name.into(),
@@ -57,7 +59,7 @@ impl Source {
                FROM base JOIN pg_type t ON t.oid = type
                WHERE t.typtype = 'd' OR NOT is_array AND t.typinput = 'array_in'::regproc AND t.typdelim = ',')
              SELECT DISTINCT ON (a.attnum) a.attname, format_type(a.atttypid, a.atttypmod),
-                    CASE WHEN t.typnamespace = 'pg_catalog'::regnamespace AND a.attndims < 2 THEN t.typname END, modifier, is_array AND a.attndims < 2,
+                    CASE WHEN (t.typnamespace = 'pg_catalog'::regnamespace OR t.typname = 'vector' AND t.typtype = 'b') AND a.attndims < 2 THEN t.typname END, modifier, is_array AND a.attndims < 2,
                     a.attgenerated, a.attnum,
                     (SELECT k.n FROM pg_index i JOIN pg_class c ON c.oid = i.indrelid, unnest(i.indkey) WITH ORDINALITY k(attnum, n)
                      WHERE c.oid = {oid} AND k.attnum = a.attnum AND k.n <= i.indnkeyatts AND i.indimmediate AND i.indisvalid
@@ -104,8 +106,9 @@ fn columns(attributes: &TextRows, has_stored: bool) -> (Vec<SourceColumn>, Vec<S
         let element = sql_type(field(row, 2), field(row, 3).parse().unwrap_or(-1));
         let sql_type = match field(row, 4) {
             "t" if field(row, 7).is_empty() => format!("{element}[]"),
-            // An array cannot be in a key.
+            // An array or a vector cannot be in a key.
             "t" => "text".into(),
+            _ if element.starts_with("vector") && !field(row, 7).is_empty() => "text".into(),
             _ => element,
         };
         SourceColumn { name: field(row, 0).to_owned(), source_type: field(row, 1).to_owned(), charset: None, sql_type }

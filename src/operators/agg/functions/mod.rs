@@ -4,11 +4,13 @@
 
 mod boolean;
 mod count;
+mod dyadic;
 mod exact_sum;
 mod extreme;
 mod float_sum;
 mod moments;
 mod ordered_set;
+mod vector_sum;
 
 use super::counts::OrderedCounts;
 use super::records::{Input, Records, RecordsMut};
@@ -64,6 +66,7 @@ pub fn of_call(call: &AggCall, argument: Option<&DataType>) -> Result<Option<Box
             Box::new(exact_sum::ExactSum { decimal_scale: Some(*scale), is_average, output })
         }
         (Sum | Avg, Some(DataType::Float32 | DataType::Float64)) => Box::new(float_sum::FloatSum { is_average, output }),
+        (Sum | Avg, Some(DataType::LargeList(_))) => Box::new(vector_sum::VectorSum::new(is_average)),
         (BoolAnd | BoolOr, Some(DataType::Boolean)) => Box::new(boolean::Boolean { is_or: call.function == BoolOr }),
         (Min | Max, Some(of)) => Box::new(extreme::Extreme::new(of, call.function == Max)?),
         (OrderedSet(set), Some(of)) => Box::new(ordered_set::OrderedSet::new(of, set)?),

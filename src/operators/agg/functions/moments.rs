@@ -3,12 +3,13 @@
 //! The sums of x, y and x * y are exact, so the result does not depend on order, and an outlier that is retracted leaves nothing behind.
 
 use super::Aggregate;
+use super::dyadic::{Dyadic, split};
 use crate::agg::records::{ByteArena, Input, Records, RecordsMut, add};
 use arrow::array::{ArrayRef, AsArray, BinaryArray, Float64Array};
 use arrow::datatypes::Float64Type;
-use eddyline_types::{Error, Result};
+use eddyline_types::Result;
 use hashbrown::HashMap;
-use num_bigint::{BigInt, Sign};
+use num_bigint::BigInt;
 use std::sync::Arc;
 
 /// Three words: where the sums are, the count of pairs, and the count of those with NaN or an infinity.
@@ -17,48 +18,7 @@ pub struct CoMoment {
     sums: ByteArena,
 }
 
-/// `mantissa * 2^exponent`.
-#[derive(Clone, Default)]
-struct Dyadic {
-    mantissa: BigInt,
-    exponent: i32,
-}
-
-/// A finite double as an integer and a power of two.
-fn split(value: f64) -> (i64, i32) {
-    let (biased, fraction) = ((value.to_bits() >> 52 & 0x7ff) as i32, (value.to_bits() & ((1 << 52) - 1)) as i64);
-    let magnitude = if biased == 0 { fraction } else { fraction | 1 << 52 };
-    let zeros = magnitude.trailing_zeros().min(52);
-    (if value < 0.0 { -(magnitude >> zeros) } else { magnitude >> zeros }, biased.max(1) - 1075 + zeros as i32)
-}
-
-impl Dyadic {
-    fn add(&mut self, mantissa: BigInt, exponent: i32) {
-        if self.mantissa.sign() == Sign::NoSign {
-            *self = Dyadic { mantissa, exponent };
-        } else if mantissa.sign() != Sign::NoSign {
-            let least = self.exponent.min(exponent);
-            self.mantissa <<= self.exponent - least;
-            self.mantissa += mantissa << (exponent - least);
-            self.exponent = least;
-        }
-    }
-
-    /// The nearest double to this over `divisor`.
-    fn quotient(&self, divisor: i64) -> f64 {
-        let shift = 126 - self.mantissa.bits() as i64;
-        let magnitude = self.mantissa.magnitude();
-        let top = if shift >= 0 { magnitude << shift } else { magnitude >> -shift };
-        let (top, divisor) = (u128::try_from(top).unwrap_or(0), u128::from(divisor.unsigned_abs()));
-        // The lowest bit stands for all that was cut off, which decides a tie.
-        let is_cut = top % divisor != 0 || magnitude.trailing_zeros().is_some_and(|zeros| (zeros as i64) < -shift);
-        let power = (i64::from(self.exponent) - shift).clamp(-2000, 2000) as i32;
-        let value = ((top / divisor) | u128::from(is_cut)) as f64 * 2f64.powi(power / 2) * 2f64.powi(power - power / 2);
-        if self.mantissa.sign() == Sign::Minus { -value } else { value }
-    }
-}
-
-/// The sums of x, of y and of x * y. Each is stored as its exponent (i32), a length (u32) and the mantissa in two's complement, all little-endian.
+/// The sums of x, of y and of x * y.
 #[derive(Default)]
 struct Sums([Dyadic; 3]);
 
@@ -72,29 +32,14 @@ impl Sums {
 
     /// Adds stored sums; no bytes stand for zeros.
     fn add_stored(&mut self, mut bytes: &[u8]) -> Result<()> {
-        for sum in self.0.iter_mut().take(if bytes.is_empty() { 0 } else { 3 }) {
-            let parts = bytes.split_first_chunk::<4>().and_then(|(exponent, rest)| {
-                let (length, rest) = rest.split_first_chunk::<4>()?;
-                Some((i32::from_le_bytes(*exponent), rest.split_at_checked(u32::from_le_bytes(*length) as usize)?))
-            });
-            let (exponent, (mantissa, rest)) = parts.ok_or_else(|| Error::internal("the state of a statistic is cut off"))?;
-            sum.add(BigInt::from_signed_bytes_le(mantissa), exponent);
-            bytes = rest;
-        }
-        Ok(())
+        self.0.iter_mut().take(if bytes.is_empty() { 0 } else { 3 }).try_for_each(|sum| sum.add_written(&mut bytes))
     }
 
     /// `None` if all are zero.
     fn stored(&self) -> Option<Vec<u8>> {
         let mut bytes = Vec::new();
-        for sum in &self.0 {
-            let zeros = sum.mantissa.trailing_zeros().unwrap_or(0);
-            let mantissa = (&sum.mantissa >> zeros).to_signed_bytes_le();
-            bytes.extend((sum.exponent + zeros as i32).to_le_bytes());
-            bytes.extend((mantissa.len() as u32).to_le_bytes());
-            bytes.extend(mantissa);
-        }
-        self.0.iter().any(|sum| sum.mantissa.sign() != Sign::NoSign).then_some(bytes)
+        self.0.iter().for_each(|sum| sum.write(&mut bytes));
+        self.0.iter().any(|sum| !sum.is_zero()).then_some(bytes)
     }
 
     fn co_moment(self, count: i64) -> f64 {

@@ -97,6 +97,7 @@ pub(super) fn add(binder: &Binder<'_>, table: &mut Relation, tree: &ConstraintTr
                 is_unique: true,
                 are_nulls_equal: *are_nulls_equal,
                 constraint: Some(tree.deferral),
+                method: None,
             };
             steps.push(DdlStep::CreateIndex(Box::new(index::declared(binder, table, &index, steps)?)));
             return Ok(());

@@ -2,14 +2,14 @@
 //! An expression or partial index holds its keys and the table's key.
 
 use super::sequences::free_name;
-use super::{constraints, create};
+use super::{constraints, create, index_methods};
 use crate::bind::names::{Qualified, folded};
 use crate::bind::{Binder, dml};
 use crate::parse::{IndexKeyTree, IndexTree};
 use crate::statement::{Bound, CreateRelation, Ddl, DdlStep};
 use crate::stream;
 use eddyline_protocol::catalog::Index;
-use eddyline_protocol::constraint::{IndexDetails, IndexKey, KeyPart};
+use eddyline_protocol::constraint::{IndexDetails, IndexKey, IndexMethod, KeyPart};
 use eddyline_protocol::rights::{Object, Right};
 use eddyline_protocol::{Catalog, ColumnDef, Relation, RelationKind};
 use eddyline_types::{Error, Result, SqlState};
@@ -37,7 +37,8 @@ pub(crate) fn bind_index(binder: &Binder<'_>, tree: &IndexTree) -> Result<Bound>
     if tree.is_unique {
         return Ok(Ddl::new("CREATE INDEX", vec![DdlStep::Lock(table.id), DdlStep::CreateIndex(Box::new(index))]).into());
     }
-    Ok(Bound::CreateRelation(Box::new(CreateRelation { if_not_exists: tree.if_not_exists, ..plan_index(&index, &table)? })))
+    let notices = index_methods::notice(tree).into_iter().collect();
+    Ok(Bound::CreateRelation(Box::new(CreateRelation { if_not_exists: tree.if_not_exists, notices, ..plan_index(&index, &table)? })))
 }
 
 /// The indexes that a table has after some steps.
@@ -54,15 +55,19 @@ pub(super) fn declared(binder: &Binder<'_>, table: &Relation, tree: &IndexTree, 
     if tree.is_unique {
         constraints::check_enforceable(catalog, table, "UNIQUE")?;
     }
-    let keys =
-        tree.keys.iter().map(|key| bind_key(binder, table, key).map_err(|e| e.with_position(key.position))).collect::<Result<Vec<_>>>()?;
+    let bind = |key: &IndexKeyTree| bind_key(binder, table, key, tree.method.is_none()).map_err(|e| e.with_position(key.position));
+    let mut keys = tree.keys.iter().map(bind).collect::<Result<Vec<_>>>()?;
+    let method = index_methods::bind(table, tree, &mut keys)?;
     let predicate = tree.predicate.as_ref().map(|condition| dml::row_condition(binder, table, condition, "WHERE")).transpose()?;
     let included = tree.included.iter().map(|column| dml::visible_column(table, &column.name)).collect::<Result<_>>()?;
     let mut columns: Vec<usize> = Vec::new();
-    if predicate.is_none() && keys.iter().all(|key| key.value.column().is_some()) {
+    if method == IndexMethod::Btree && predicate.is_none() && keys.iter().all(|key| key.value.column().is_some()) {
         keys.iter().filter_map(|key| key.value.column()).for_each(|column| columns.extend((!columns.contains(&column)).then_some(column)));
     }
-    if columns.is_empty() && table.time != Default::default() {
+    if method != IndexMethod::Btree && table.time.retention_seconds.is_some() {
+        return Err(Error::unsupported(format!("an index of kind {} is not supported with a retention period", method.name())));
+    }
+    if method == IndexMethod::Btree && columns.is_empty() && table.time != Default::default() {
         return Err(Error::unsupported("an expression or partial index is not supported with a watermark or a retention period"));
     }
     let is_own = |relation: &Relation| relation.index.as_ref().is_some_and(|of| of.table == table.id);
@@ -80,8 +85,15 @@ pub(super) fn declared(binder: &Binder<'_>, table: &Relation, tree: &IndexTree, 
     });
     let is_plain = keys.iter().cloned().eq(columns.iter().copied().map(IndexKey::of_column));
     let IndexTree { is_unique, are_nulls_equal, constraint, .. } = *tree;
-    let details =
-        IndexDetails { keys: if is_plain { Vec::new() } else { keys }, included, predicate, is_unique, are_nulls_equal, constraint };
+    let details = IndexDetails {
+        keys: if is_plain { Vec::new() } else { keys },
+        included,
+        predicate,
+        is_unique,
+        are_nulls_equal,
+        constraint,
+        method,
+    };
     // An index is where its table is.
     let index = binder.new_relation(Qualified { schema: Some(table.schema_name.clone()), name }, RelationKind::Index);
     Ok(Relation { index: Some(Index { table: table.id, columns, details }), depends_on: vec![table.id], ..index })
@@ -95,14 +107,14 @@ fn key_name(value: &ast::Expr) -> String {
     }
 }
 
-fn bind_key(binder: &Binder<'_>, table: &Relation, tree: &IndexKeyTree) -> Result<IndexKey> {
+fn bind_key(binder: &Binder<'_>, table: &Relation, tree: &IndexKeyTree, is_ordered: bool) -> Result<IndexKey> {
     let (value, data_type) = match dml::without_parentheses(&tree.value) {
         ast::Expr::Identifier(name) => {
             dml::visible_column(table, &folded(name)).map(|at| (KeyPart::Column(at), table.columns[at].data_type.clone()))?
         }
         other => dml::index_expr(binder, table, other).map(|expr| (KeyPart::Expression(expr.clone()), expr.expr.data_type))?,
     };
-    if !create::is_key_type(&data_type) {
+    if is_ordered && !create::is_key_type(&data_type) {
         return Err(Error::unsupported(format!("column \"{}\" has a type that cannot be in an index", key_name(&tree.value))));
     }
     Ok(IndexKey { value, is_descending: tree.is_descending, are_nulls_first: tree.are_nulls_first, class: tree.class.clone() })

@@ -27,10 +27,10 @@ impl Visitor for TableNames {
 
     fn pre_visit_table_factor(&mut self, factor: &TableFactor) -> ControlFlow<()> {
         let TableFactor::Table { name, args, .. } = factor else { return ControlFlow::Continue(()) };
-        let is_window = ["tumble", "hop", "session"].contains(&name.to_string().to_lowercase().as_str());
+        let takes_relation = ["tumble", "hop", "session", "history"].contains(&name.to_string().to_lowercase().as_str());
         let table = match (name.0.as_slice(), args.as_ref().map(|args| args.args.first())) {
             ([only], None) => only.as_ident(),
-            (_, Some(Some(ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(ast::Expr::Identifier(table)))))) if is_window => {
+            (_, Some(Some(ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(ast::Expr::Identifier(table)))))) if takes_relation => {
                 Some(table)
             }
             _ => None,

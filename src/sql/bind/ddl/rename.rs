@@ -208,8 +208,9 @@ impl Visitor for Found<'_> {
             self.note(&parts, unless_aliased(if is_lookup { OldAlias::BehindParenthesis(0) } else { OldAlias::Behind }));
             return ControlFlow::Continue(());
         };
-        let is_window = parts.last().is_some_and(|function| matches!(folded(function).as_str(), "tumble" | "hop" | "session"));
-        for (at, arg) in args.args.iter().enumerate().filter(|_| is_window) {
+        let takes_relation =
+            parts.last().is_some_and(|function| matches!(folded(function).as_str(), "tumble" | "hop" | "session" | "history"));
+        for (at, arg) in args.args.iter().enumerate().filter(|_| takes_relation) {
             let path: Vec<&Ident> = match arg {
                 ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(ast::Expr::Identifier(name))) => vec![name],
                 ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(ast::Expr::CompoundIdentifier(path))) => path.iter().collect(),

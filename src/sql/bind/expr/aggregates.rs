@@ -16,7 +16,7 @@ use datafusion::logical_expr::{Expr, SortExpr, lit};
 use eddyline_expr::functions::resolve::unknown;
 use eddyline_expr::pg_types::NUMERIC;
 use eddyline_expr::statistics::Statistic;
-use eddyline_expr::{casts, ordering, registry};
+use eddyline_expr::{casts, ordering, registry, vector_totals};
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::OrderByExpr;
 
@@ -216,6 +216,11 @@ impl QueryBinder<'_> {
             DataType::Time64(_) => {
                 let span = self.convert(value, &eddyline_expr::functions::types::Type::Interval.arrow())?;
                 return self.interval_total(name, span, input);
+            }
+            DataType::LargeList(_) => {
+                refuse(&[(input.distinct, "DISTINCT in a sum or average of vectors")])?;
+                let (function, declared) = (if name == "sum" { vector_totals::SUM } else { vector_totals::AVG }, value.declared());
+                return Ok(self.primitive(function, vec![value], input)?.declared_as(declared));
             }
             DataType::Float32 if name == "sum" => {
                 return self.primitive(name, vec![value], input).and_then(|sum| self.convert(sum, &DataType::Float32));

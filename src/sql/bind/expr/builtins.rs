@@ -30,9 +30,10 @@ impl QueryBinder<'_> {
             ("jsonb_populate_record" | "json_populate_record", [_, _]) => self.populated(args.remove(0), args.remove(0))?,
             ("format_type", [oid, _]) => {
                 let (oid, modifier) = (self.convert(oid.clone(), &DataType::Int64)?, args.remove(1));
-                let stock = self.registered(name, vec![oid.clone(), modifier])?;
-                self.registered("eddy_type_name", vec![oid]).and_then(|own| self.choice("coalesce", vec![own, stock]))?
+                let stock = self.registered(name, vec![oid.clone(), modifier.clone()])?;
+                self.registered("eddy_type_name", vec![oid, modifier]).and_then(|own| self.choice("coalesce", vec![own, stock]))?
             }
+            ("openai_embedding", [_, _]) => self.embedding(args.remove(0), args.remove(0))?,
             ("make_array", _) => self.array(take(args))?,
             ("pg_typeof", [value]) => Typed::literal(match value.flavor {
                 Flavor::Char(_) => "character".to_owned(),

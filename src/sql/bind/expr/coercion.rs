@@ -176,6 +176,8 @@ impl QueryBinder<'_> {
         let shared = |a: Flavor, b: Flavor| match (a, b) {
             (Flavor::Char(a), Flavor::Char(b)) => Flavor::Char(if a == b { a } else { 0 }),
             (Flavor::ObjectId(a), Flavor::ObjectId(b)) if a == b => Flavor::ObjectId(a),
+            (Flavor::Declared(a), Flavor::Declared(b)) if a.dimensions != b.dimensions => Flavor::Plain,
+            (Flavor::Declared(of), Flavor::Plain) | (Flavor::Plain, Flavor::Declared(of)) if of.dimensions.is_some() => Flavor::Plain,
             (Flavor::Declared(a), Flavor::Declared(b)) if a.id == b.id || b.id.is_none() => Flavor::Declared(a),
             (Flavor::Declared(of), _) | (_, Flavor::Declared(of)) if of.labels.is_none() => Flavor::Declared(of),
             (Flavor::Vector, Flavor::Vector) => Flavor::Vector,
@@ -282,7 +284,11 @@ impl QueryBinder<'_> {
         };
         let column = self.binder.declared_type("", to)?;
         let target = with_dimensions_of(&value, column.data_type.clone());
-        let Typed { expr, ty, flavor: _ } = self.convert(value, &target)?;
+        let mut value = self.convert(value, &target)?;
+        if let Some(length) = column.dimensions() {
+            value = self.call("eddy_vector_of", vec![value, Typed::literal(i32::from(length))]).and_then(folded)?;
+        }
+        let Typed { expr, ty, flavor: _ } = value;
         let value = enums::checked(Typed::new(expr, ty).declared_as(column.declared.filter(|declared| declared.precision.is_none())))?;
         // A cast truncates text; only assignment refuses what is too long.
         let Some(length) = column.length else { return self.with_precision(value, precision) };

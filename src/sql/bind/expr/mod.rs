@@ -6,6 +6,7 @@ mod calls;
 mod coercion;
 mod comparisons;
 mod containers;
+pub(crate) mod embeddings;
 mod enums;
 mod frames;
 mod incremental;

@@ -81,10 +81,12 @@ impl QueryBinder<'_> {
     }
 
     pub fn operator(&mut self, symbol: &str, left: Typed, right: Typed) -> Result<Typed> {
-        if let Some(op) = comparison(symbol) {
+        let has_vector = [&left.ty, &right.ty].into_iter().any(eddyline_types::vector::is_vector);
+        // Between other values `<=>` is IS NOT DISTINCT FROM.
+        if let Some(op) = comparison(symbol).filter(|_| !has_vector || symbol != "<=>") {
             return self.compare(op, left, right).map(Typed::boolean);
         }
-        let is_overloaded = left.ty == JSONB || [&left.ty, &right.ty].into_iter().any(eddyline_types::network::is_network);
+        let is_overloaded = has_vector || left.ty == JSONB || [&left.ty, &right.ty].into_iter().any(eddyline_types::network::is_network);
         if let Some(op) = Arithmetic::ALL.into_iter().find(|op| op.symbol() == symbol && !is_overloaded) {
             return self.arithmetic(op, left, right);
         }

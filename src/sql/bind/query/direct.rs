@@ -1,11 +1,12 @@
-//! Finds a [`DirectPlan`]: one relation that is read by keys or in key order, and a key to look each of the others up by.
+//! Finds a [`DirectPlan`]: one relation that is read by keys, in key order or by a vector index, and a key to look each of the others up by.
 
 use super::flat::{FlatQuery, place_of};
 use arrow::compute::SortOptions;
 use arrow::datatypes::DataType;
 use datafusion::common::Column;
 use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator};
-use eddyline_expr::direct::{Access, DirectPlan, DirectRead, Formula, KeyJoin, KeyRangeRead, KeyValues};
+use eddyline_expr::direct::{Access, DirectPlan, DirectRead, Formula, KeyJoin, KeyRangeRead, KeyValues, NearestRead};
+use eddyline_protocol::constraint::IndexMethod;
 use eddyline_protocol::{Catalog, Relation, TableDesc};
 use std::collections::BTreeSet;
 
@@ -25,6 +26,14 @@ struct KeyPath<'q> {
     fixed: Vec<(usize, Term<'q>)>,
 }
 
+/// How the first relation is read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Entry {
+    Keys,
+    Nearest,
+    Range,
+}
+
 struct Planner<'q> {
     query: &'q FlatQuery<'q>,
     catalog: &'q Catalog,
@@ -42,12 +51,12 @@ struct Planner<'q> {
 pub(super) fn plan(plan: &LogicalPlan, catalog: &Catalog, parameters: &[DataType]) -> Option<DirectPlan> {
     let query = FlatQuery::of(plan, catalog)?;
     let firsts = || (0..query.relations.len()).filter(|at| query.relations[*at].1.is_none());
-    let attempt = |first: usize, by_keys: bool| {
+    let attempt = |first: usize, entry: Entry| {
         let remaining = query.conditions.iter().collect();
         Planner { query: &query, catalog, parameters, placed: Vec::new(), layout: Vec::new(), remaining, lines: Vec::new() }
-            .plan(first, by_keys)
+            .plan(first, entry)
     };
-    firsts().find_map(|first| attempt(first, true)).or_else(|| firsts().find_map(|first| attempt(first, false)))
+    [Entry::Keys, Entry::Nearest, Entry::Range].into_iter().find_map(|entry| firsts().find_map(|first| attempt(first, entry)))
 }
 
 fn places(expr: &Expr) -> impl Iterator<Item = (usize, usize)> {
@@ -212,6 +221,24 @@ impl<'q> Planner<'q> {
         Some((read, access, is_sorted))
     }
 
+    /// The first read by a vector index, if the query wants the first rows by its distance. Rows without a distance must come last.
+    fn nearest(&mut self, at: usize) -> Option<(DirectRead, Access, bool)> {
+        let (query, relation) = (self.query, self.query.relations[at].0);
+        let order = query.order.first().filter(|key| key.asc && !key.nulls_first && query.limit[1].is_some())?;
+        let Expr::ScalarFunction(call) = &order.expr else { return None };
+        let [left, right] = call.args.as_slice() else { return None };
+        let (index, vector) = self.catalog.all_indexes(relation.id).find_map(|(index, of)| {
+            let IndexMethod::Hnsw { distance, .. } = of.details.method else { return None };
+            let column = of.keys().first()?.value.column().filter(|_| distance.names()[..2].contains(&call.name()))?;
+            let (_, vector) = [(left, right), (right, left)].into_iter().find(|(own, _)| self.is_column(own, (at, column)))?;
+            Some((index, self.formula(vector)?))
+        })?;
+        let path = self.paths(at, &[], false).next().filter(|path| path.relation.id == relation.id)?;
+        let read = self.read(at, &path, &mut Vec::new(), "");
+        self.lines = vec![format!("Vector index scan: {} by {}", relation.name, index.name)];
+        Some((read, Access::Nearest(NearestRead { index: index.id, query: vector }), false))
+    }
+
     /// Looks one more relation up.
     fn join(&mut self) -> Option<KeyJoin> {
         let open = self.query.relations.iter().enumerate().filter(|(at, _)| !self.placed.contains(at));
@@ -230,8 +257,9 @@ impl<'q> Planner<'q> {
         Some(KeyJoin { read, key, outer })
     }
 
-    fn plan(mut self, at: usize, by_keys: bool) -> Option<DirectPlan> {
-        let (query, (first, access, is_sorted)) = (self.query, self.first(at, by_keys)?);
+    fn plan(mut self, at: usize, entry: Entry) -> Option<DirectPlan> {
+        let found = if entry == Entry::Nearest { self.nearest(at) } else { self.first(at, entry == Entry::Keys) };
+        let (query, (first, access, is_sorted)) = (self.query, found?);
         let own = self.remaining.extract_if(.., |condition| places(condition).all(|(relation, _)| relation == at)).collect::<Vec<_>>();
         let first_filters = self.formulas(own)?;
         let joins = (1..query.relations.len()).map(|_| self.join()).collect::<Option<_>>()?;

@@ -12,6 +12,7 @@ mod direct;
 mod flat;
 mod from;
 mod grouping;
+mod history;
 mod joins;
 mod limit;
 pub(super) mod lookup;

@@ -10,7 +10,7 @@ use datafusion::logical_expr::LogicalPlan;
 use eddyline_expr::bound::BoundQuery;
 use eddyline_expr::errors::from_datafusion;
 use eddyline_protocol::Catalog;
-use eddyline_types::{Error, Result};
+use eddyline_types::{Error, Result, vector};
 use sqlparser::ast::{self, Query, SetExpr, Statement};
 use std::sync::Arc;
 
@@ -84,12 +84,14 @@ pub(crate) fn bind_text(binder: &Binder<'_>, sql: &str) -> Result<SelectQuery> {
 pub(crate) fn bind_select(binder: &Binder<'_>, query: &Query) -> Result<SelectQuery> {
     let planned = binder.plan_query(query)?;
     let parameters = planned.parameters.clone();
+    let (plan, embeddings) = crate::bind::expr::embeddings::as_parameters(planned.plan, &parameters)?;
+    let (planned, all) = (Planned { plan, ..planned }, [parameters.clone(), vec![vector::data_type(); embeddings.len()]].concat());
     let locking = locked_rows(binder, &parameters)?;
     let lookup = lookup::recognise(&planned.plan, binder.context.catalog);
-    let direct = lookup.is_none().then(|| super::direct::plan(&planned.plan, binder.context.catalog, &parameters)).flatten().map(Arc::new);
+    let direct = lookup.is_none().then(|| super::direct::plan(&planned.plan, binder.context.catalog, &all)).flatten().map(Arc::new);
     let reads = binder.reads.borrow().iter().copied().collect();
     let query = planned.returned(binder.context.catalog);
-    Ok(SelectQuery { query, parameters, lookup, direct, reads, tag: "SELECT", locking })
+    Ok(SelectQuery { query, parameters, lookup, direct, reads, tag: "SELECT", locking, embeddings })
 }
 
 /// The rows that the statement's FOR UPDATE clauses lock.

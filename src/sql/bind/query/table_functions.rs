@@ -32,6 +32,10 @@ impl QueryBinder<'_> {
             refuse(&[(numbered, "WITH ORDINALITY on a time window")])?;
             return self.time_windows(&name, written, args)?.aliased(alias);
         }
+        if user_function.is_none() && name == "history" {
+            refuse(&[(numbered, "WITH ORDINALITY on history()")])?;
+            return self.history(written, args)?.aliased(alias);
+        }
         refuse(&[(user_function.is_none() && name == "gap_fill", "GAP_FILL")])?;
         self.enter(&FromItem::one_row(), "functions in FROM");
         let direct = match user_function {

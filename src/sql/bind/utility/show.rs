@@ -119,6 +119,7 @@ fn rows(names: &[&str], rows: Vec<Vec<String>>) -> Result<Bound> {
         reads: Vec::new(),
         tag: "SHOW",
         locking: Vec::new(),
+        embeddings: Vec::new(),
     })))
 }
 

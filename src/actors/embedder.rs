@@ -1,0 +1,123 @@
+//! Asks an endpoint for the embeddings that one operator needs, beside its shard. It never gives up on an outage, and no barrier waits for it.
+
+use crate::hub::Hub;
+use eddyline_connect::{Answer, Endpoint, with_hint};
+use eddyline_env::clock::{self, Instant};
+use eddyline_operators::EmbeddingQueue;
+use eddyline_operators::models::embedding_queue::Digest;
+use eddyline_protocol::{ConnectorSpec, Fragment, NodeKind};
+use eddyline_types::{Error, JobId, ObjectId, OperatorId, Result};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Opens the endpoint of a relation with the secrets that its options name.
+pub type OpenEndpoint = Arc<dyn Fn(ObjectId, &ConnectorSpec) -> Result<Endpoint> + Send + Sync>;
+
+/// The pause after a failure doubles from the first to the second.
+const PAUSES: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(10)];
+/// A request that takes longer shows in the job's status.
+const SLOW: Duration = Duration::from_secs(3);
+/// An endpoint that rejects this text rejects the options, not the rows.
+const PROBE: &str = "test";
+
+/// See the module's documentation.
+pub(crate) struct Embedder {
+    hub: Arc<Hub>,
+    job: JobId,
+    spec: ConnectorSpec,
+    queue: Arc<EmbeddingQueue>,
+    /// Opened again after every failure: a secret may have been changed.
+    endpoint: Option<Endpoint>,
+    /// By the rate limit, or the endpoint's own wish.
+    not_before: Instant,
+    pause: Duration,
+}
+
+impl Embedder {
+    /// One for each operator of a fragment that needs embeddings, and their queues.
+    pub fn of_fragment(hub: &Arc<Hub>, job: JobId, fragment: &Fragment) -> (BTreeMap<OperatorId, Arc<EmbeddingQueue>>, Vec<Embedder>) {
+        let each = fragment.chain.iter().filter_map(|node| {
+            let NodeKind::Embed(embed) = &node.kind else { return None };
+            let (hub, spec, queue) = (hub.clone(), embed.endpoint.clone(), Arc::<EmbeddingQueue>::default());
+            Some(((node.id, queue.clone()), Embedder { hub, job, spec, queue, endpoint: None, not_before: clock::now(), pause: PAUSES[0] }))
+        });
+        each.unzip()
+    }
+
+    pub async fn run(mut self) {
+        let batch_size = Endpoint::batch_size(&self.spec);
+        loop {
+            // Texts gather while the rate limit holds the next request back.
+            clock::sleep_until(self.not_before).await;
+            let mut batches = vec![std::future::poll_fn(|cx| self.queue.poll_texts(batch_size, cx)).await];
+            while let Some(mut batch) = batches.pop() {
+                match self.attempt(&batch).await {
+                    Ok(None) => {}
+                    Ok(Some(error)) if batch.len() == 1 => self.answer([(batch[0].0, Err(error))]),
+                    Ok(Some(_)) => batches.extend([batch.split_off(batch.len() / 2), batch]),
+                    Err(error) => {
+                        self.fail(&error);
+                        batches.push(batch);
+                    }
+                }
+            }
+        }
+    }
+
+    fn answer(&self, answers: impl IntoIterator<Item = (Digest, Result<Vec<f32>>)>) {
+        self.queue.answer(answers);
+        self.hub.wake(self.job, None);
+    }
+
+    fn fail(&mut self, error: &Error) {
+        let reason = format!("embeddings are waiting: {}", with_hint(error));
+        if self.queue.outage().as_ref() != Some(&reason) {
+            tracing::warn!(job = %self.job, "{reason}");
+        }
+        self.queue.set_outage(Some(reason));
+        (self.endpoint, self.not_before) = (None, self.not_before.max(clock::now() + self.pause));
+        self.pause = PAUSES[1].min(2 * self.pause);
+    }
+
+    /// Answers a batch, or returns why the endpoint rejects one or more of its texts.
+    async fn attempt(&mut self, batch: &[(Digest, String)]) -> Result<Option<Error>> {
+        let rejection = match self.request(&batch.iter().map(|(_, text)| text.as_str()).collect::<Vec<_>>()).await? {
+            Ok(vectors) => {
+                self.answer(batch.iter().map(|(digest, _)| *digest).zip(vectors.into_iter().map(Ok)));
+                None
+            }
+            Err(rejection) => self.request(&[PROBE]).await?.map(|_| Some(rejection))?,
+        };
+        self.pause = PAUSES[0];
+        self.queue.set_outage(None);
+        Ok(rejection)
+    }
+
+    /// The inner error is a rejection of the request's body.
+    async fn request(&mut self, texts: &[&str]) -> Result<Result<Vec<Vec<f32>>>> {
+        clock::sleep_until(self.not_before).await;
+        let endpoint = self.endpoint.take().map_or_else(|| (self.hub.config().open_endpoint)(self.job.into(), &self.spec), Ok)?;
+        self.not_before = clock::now() + endpoint.interval();
+        let answer = {
+            let mut request = std::pin::pin!(endpoint.embed(texts));
+            match clock::timeout(SLOW, &mut request).await {
+                Some(answer) => answer,
+                None => {
+                    self.queue
+                        .set_outage(Some(format!("embeddings are waiting: the endpoint takes more than {} s to answer", SLOW.as_secs())));
+                    request.await
+                }
+            }
+        };
+        self.endpoint = Some(endpoint);
+        match answer? {
+            Answer::Vectors(vectors) => Ok(Ok(vectors)),
+            Answer::Rejected(error) => Ok(Err(error)),
+            Answer::Later(pause, error) => {
+                self.not_before = self.not_before.max(clock::now() + pause);
+                Err(error)
+            }
+        }
+    }
+}

@@ -1,0 +1,178 @@
+//! A client of OpenAI's `POST /embeddings`, which most model servers also speak.
+
+use crate::http::{LONGEST_PAUSE, retry_after};
+use crate::options::{Options, invalid};
+use crate::redact::Redactor;
+use crate::schema_registry::root_cause;
+use eddyline_env::clock;
+use eddyline_formats::convert::shown;
+use eddyline_protocol::ConnectorSpec;
+use eddyline_types::{Error, ErrorKind, Result, SqlState, vector};
+use reqwest::Url;
+use reqwest::header::{HeaderMap, HeaderValue};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::sync::OnceLock;
+use std::time::Duration;
+
+const DEFAULT_BASE: &str = "https://api.openai.com/v1";
+const DEFAULT_BATCH: u64 = 64;
+/// OpenAI's limit.
+const MAX_BATCH: u64 = 2048;
+/// Of a response, for each text: the longest vector with a line for every element.
+const BYTES_PER_TEXT: usize = 48 * vector::MAX_DIMENSIONS;
+
+/// What an endpoint has said to some texts.
+#[derive(Debug)]
+pub enum Answer {
+    /// One for each, in their order.
+    Vectors(Vec<Vec<f32>>),
+    /// It will never take this request.
+    Rejected(Error),
+    /// It asks for a pause of at least so long.
+    Later(Duration, Error),
+}
+
+/// A model at an address.
+pub struct Endpoint {
+    url: Url,
+    headers: HeaderMap,
+    /// Of a request, without the texts.
+    body: Value,
+    dimensions: Option<usize>,
+    interval: Duration,
+    timeout: Duration,
+    redactor: Redactor,
+}
+
+#[derive(Deserialize)]
+struct Response {
+    data: Vec<Embedding>,
+}
+
+#[derive(Deserialize)]
+struct Embedding {
+    #[serde(default)]
+    index: usize,
+    embedding: Vec<f32>,
+}
+
+/// One pool of connections for all endpoints. A redirect would turn the request into a GET.
+fn client() -> Result<&'static reqwest::Client> {
+    static CLIENT: OnceLock<reqwest::Result<reqwest::Client>> = OnceLock::new();
+    let client = CLIENT.get_or_init(|| {
+        eddyline_objects::install_tls();
+        reqwest::Client::builder().redirect(reqwest::redirect::Policy::none()).build()
+    });
+    client.as_ref().map_err(|error| Error::internal(format!("no HTTP client: {error}")))
+}
+
+fn headers(options: &mut Options<'_>) -> Result<HeaderMap> {
+    let mut headers = HeaderMap::new();
+    for (option, header, prefix) in
+        [("api_key", "authorization", "Bearer "), ("org_id", "openai-organization", ""), ("project_id", "openai-project", "")]
+    {
+        let Some(given) = options.text(option) else { continue };
+        let value = HeaderValue::from_str(&format!("{prefix}{}", given.trim()));
+        headers.insert(header, value.map_err(|_| invalid(option, "...", "a value that an HTTP header can hold"))?);
+    }
+    Ok(headers)
+}
+
+impl Endpoint {
+    /// Checks the options, and connects to nothing. `revealed` has the values of the secrets that `declared` names.
+    pub fn open(declared: &ConnectorSpec, revealed: &ConnectorSpec) -> Result<Self> {
+        let redactor = Redactor::new(declared, revealed);
+        redactor.result(Self::parse(revealed, redactor.clone()))
+    }
+
+    fn parse(spec: &ConnectorSpec, redactor: Redactor) -> Result<Self> {
+        let mut options = Options::new(&spec.options);
+        let base = options.text("api_base").unwrap_or(DEFAULT_BASE);
+        let url = Url::parse(base).ok().filter(|url| matches!(url.scheme(), "http" | "https") && url.has_host());
+        let mut url = url.ok_or_else(|| invalid("api_base", base, "a URL such as 'https://host/v1'"))?;
+        url.set_path(&format!("{}/embeddings", url.path().trim_end_matches('/')));
+        let mut bounded = |name: &str, most: u64| match options.number(name, 1, 0)? {
+            number if number > most => Err(invalid(name, &number.to_string(), &format!("at most {most}"))),
+            number => Ok(Some(number as usize).filter(|number| *number > 0)),
+        };
+        let dimensions = bounded("dimensions", vector::MAX_DIMENSIONS as u64)?;
+        bounded("batch_size", MAX_BATCH)?;
+        let interval =
+            bounded("requests_per_minute", u32::MAX.into())?.map_or(Duration::ZERO, |count| Duration::from_secs(60) / count as u32);
+        let mut body = json!({ "model": options.required("model", "the name of the model")?, "encoding_format": "float" });
+        for (name, value) in [("dimensions", dimensions.map(Value::from)), ("user", options.text("user").map(Value::from))] {
+            value.into_iter().for_each(|value| body[name] = value);
+        }
+        let (headers, timeout) = (headers(&mut options)?, options.duration("timeout", Duration::from_secs(60))?);
+        options.finish("openai_embedding()")?;
+        Ok(Endpoint { url, headers, body, dimensions, interval, timeout, redactor })
+    }
+
+    /// Texts of one request, by options that [`Endpoint::open`] has accepted.
+    pub fn batch_size(spec: &ConnectorSpec) -> usize {
+        Options::new(&spec.options).number("batch_size", 1, DEFAULT_BATCH).unwrap_or(DEFAULT_BATCH) as usize
+    }
+
+    /// The least time between two requests.
+    pub fn interval(&self) -> Duration {
+        self.interval
+    }
+
+    fn failure(&self, kind: ErrorKind, sqlstate: SqlState, why: &str) -> Error {
+        let (scheme, host) = (self.url.scheme(), self.url.host_str().unwrap_or_default());
+        let port = self.url.port().map(|port| format!(":{port}")).unwrap_or_default();
+        self.redactor.error(&Error::new(kind, sqlstate, format!("the endpoint {scheme}://{host}{port} {why}")))
+    }
+
+    fn unavailable(&self, why: &str) -> Error {
+        self.failure(ErrorKind::Unavailable, SqlState("08001"), why)
+    }
+
+    /// Sends one request. An error is no fault of the texts.
+    pub async fn embed(&self, texts: &[&str]) -> Result<Answer> {
+        let mut body = self.body.clone();
+        body["input"] = json!(texts);
+        let lost = |error: reqwest::Error| self.unavailable(&format!("does not answer: {}", root_cause(&error.without_url())));
+        let request = client()?.post(self.url.clone()).headers(self.headers.clone()).header("content-type", "application/json");
+        let mut response = request.timeout(self.timeout).body(body.to_string()).send().await.map_err(lost)?;
+        let mut bytes = Vec::new();
+        while let Some(piece) = response.chunk().await.map_err(lost)? {
+            bytes.extend_from_slice(&piece);
+            if bytes.len() > BYTES_PER_TEXT * texts.len() {
+                return Err(self.unavailable("sends a response that is too large"));
+            }
+        }
+        if response.status().is_success() {
+            return self.vectors(&bytes, texts.len()).map(Answer::Vectors);
+        }
+        let explained = serde_json::from_slice::<Value>(&bytes).ok().and_then(|body| Some(body["error"]["message"].as_str()?.to_owned()));
+        // Redacted before it is cut, which could leave a part of a secret.
+        let said = self.redactor.text(&explained.unwrap_or_else(|| String::from_utf8_lossy(&bytes).into_owned()));
+        let why = format!("answers {}: {}", response.status(), shown(said.trim().as_bytes()));
+        match (
+            response.status().as_u16(),
+            response.headers().get("retry-after").and_then(|v| retry_after(v.to_str().ok()?, clock::unix_millis())),
+        ) {
+            (400 | 413 | 422, _) => Ok(Answer::Rejected(self.failure(ErrorKind::User, SqlState::DATA_EXCEPTION, &why))),
+            (_, Some(pause)) => Ok(Answer::Later(pause.min(LONGEST_PAUSE), self.unavailable(&why))),
+            (_, None) => Err(self.unavailable(&why)),
+        }
+    }
+
+    fn vectors(&self, body: &[u8], count: usize) -> Result<Vec<Vec<f32>>> {
+        let Response { mut data } =
+            serde_json::from_slice(body).map_err(|error| self.unavailable(&format!("sends no embeddings: {error}")))?;
+        if data.len() != count {
+            return Err(self.unavailable(&format!("sends {} embeddings for {count} texts", data.len())));
+        }
+        data.sort_by_key(|item| item.index);
+        let length = self.dimensions.or(data.first().map(|first| first.embedding.len())).unwrap_or(0);
+        let checked = |Embedding { embedding, .. }| match vector::check(&embedding).and_then(|()| vector::check_length(&embedding, length))
+        {
+            Ok(()) => Ok(embedding),
+            Err(error) => Err(self.unavailable(&format!("sends a wrong embedding: {}", error.message()))),
+        };
+        data.into_iter().map(checked).collect()
+    }
+}

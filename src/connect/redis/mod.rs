@@ -1,0 +1,154 @@
+//! The sink into Redis.
+//!
+//! A batch is one MULTI, together with the sink's position under a key of its own. That key is watched, so a writer that was replaced
+//! cannot overwrite newer values, and the outcome of a lost EXEC is read back before anything is sent.
+
+mod client;
+mod layout;
+
+use crate::options::{Options, invalid};
+use crate::sink::{Batching, Changes, SinkWriter, Written, planner_options};
+use arrow::array::Array;
+use async_trait::async_trait;
+use client::{Address, Client, Pipeline};
+use eddyline_protocol::ConnectorSpec;
+use eddyline_protocol::plan::change;
+use eddyline_types::value_text::TextColumn;
+use eddyline_types::{Error, Result, SqlState};
+use layout::{Template, Value};
+use std::time::Duration;
+
+/// Redis serves nobody else while it runs a batch.
+const BATCH_ROWS: usize = 1000;
+/// A century. Redis fails on an expiry beyond 64 bits, in the middle of a batch.
+const MAX_TTL: Duration = Duration::from_secs(100 * 366 * 86_400);
+
+/// The settings of a sink.
+pub(crate) struct RedisSpec {
+    address: Address,
+    key: Template,
+    value: Value,
+    /// Milliseconds from a key's last change to its expiry.
+    ttl: Option<String>,
+    columns: Vec<String>,
+}
+
+impl RedisSpec {
+    /// Reads and checks the options.
+    pub fn parse(spec: &ConnectorSpec) -> Result<Self> {
+        let mut options = Options::new(&spec.options);
+        planner_options(&mut options);
+        let address = Address::parse(&mut options)?;
+        let (key, value) = layout::parse(spec, options.required("primary_key", "the columns that make the key of a row")?)?;
+        let ttl = match (options.text("ttl"), options.duration("ttl", Duration::ZERO)?) {
+            (Some(given), ttl) if ttl.as_millis() == 0 || ttl > MAX_TTL => {
+                return Err(invalid("ttl", given, "between '1ms' and '100 years'"));
+            }
+            (given, ttl) => given.map(|_| ttl.as_millis().to_string()),
+        };
+        options.finish("connector \"redis\"")?;
+        Ok(RedisSpec { address, key, value, ttl, columns: spec.columns.iter().map(|column| column.name.clone()).collect() })
+    }
+
+    /// Appends the commands for some changes, whose keys are given.
+    fn push_changes(&self, changes: &Changes, keys: &[Vec<u8>], commands: &mut Pipeline) -> Result<()> {
+        let (rows, ttl) = (&changes.rows, self.ttl.as_ref().map(String::as_bytes));
+        let (fields, values) = match &self.value {
+            Value::String(value) => (Vec::new(), value.render(rows)?),
+            Value::Field(field, value) => (field.render(rows)?, value.render(rows)?),
+            Value::Hash => Default::default(),
+        };
+        let texts: Vec<TextColumn<'_>> = rows.columns().iter().map(|column| TextColumn::new(column)).collect();
+        for (row, (kind, key)) in changes.kinds.values().iter().zip(keys).enumerate() {
+            match (&self.value, *kind) {
+                (_, change::SKIPPED | change::BEFORE) => continue,
+                (Value::Field(..), change::DELETE) => commands.push(&[b"HDEL", key, &fields[row]]),
+                (_, change::DELETE) => commands.push(&[b"DEL", key]),
+                (Value::String(_), _) => commands.push(&[b"SET", key, &values[row]]),
+                (Value::Field(..), _) => commands.push(&[b"HSET", key, &fields[row], &values[row]]),
+                (Value::Hash, _) => {
+                    let present = (0..texts.len()).filter(|column| rows.column(*column).is_valid(row));
+                    let pairs: Vec<String> = present.flat_map(|column| [self.columns[column].clone(), texts[column].text(row)]).collect();
+                    commands.push(&[b"DEL", key]);
+                    if !pairs.is_empty() {
+                        commands.push(&[&b"HSET"[..], key].into_iter().chain(pairs.iter().map(String::as_bytes)).collect::<Vec<_>>());
+                    }
+                }
+            }
+            ttl.iter().filter(|_| *kind != change::DELETE).for_each(|ttl| commands.push(&[b"PEXPIRE", key, ttl]));
+        }
+        Ok(())
+    }
+}
+
+/// A connection to a sink's target.
+pub(crate) struct RedisWriter {
+    spec: RedisSpec,
+    client: Client,
+    position_key: Vec<u8>,
+    /// What that key says.
+    position: i64,
+}
+
+fn position_of(reply: Option<&Option<String>>) -> i64 {
+    reply.and_then(|text| text.as_ref()?.parse().ok()).unwrap_or(0)
+}
+
+impl RedisWriter {
+    /// Connects and logs in. `name` is the sink's, and unlike any other's.
+    pub async fn open(spec: &ConnectorSpec, name: &str) -> Result<Self> {
+        let spec = RedisSpec::parse(spec)?;
+        Ok(RedisWriter {
+            client: Client::connect(&spec.address).await?,
+            spec,
+            position_key: format!("eddyline:sink:{name}").into(),
+            position: 0,
+        })
+    }
+}
+
+#[async_trait]
+impl SinkWriter for RedisWriter {
+    async fn position(&mut self, first: i64) -> Result<Option<i64>> {
+        let mut commands = Pipeline::default();
+        commands.push(&[b"GET", &self.position_key]);
+        self.position = position_of(self.client.send(&commands).await?.first());
+        if self.position < first {
+            let message = format!("Redis has {} changes of this sink, and had taken {first}", self.position);
+            return Err(Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, message)
+                .with_hint("It was flushed, or has lost writes in a restart or failover. Delete the sink's keys, and create it again."));
+        }
+        Ok(Some(self.position))
+    }
+
+    fn batching(&self) -> Batching {
+        Batching { rows: BATCH_ROWS, ..Batching::default() }
+    }
+
+    async fn write(&mut self, changes: Changes) -> Result<Written> {
+        let (keys, mut checks) = (self.spec.key.render(&changes.rows)?, Pipeline::default());
+        checks.push(&[b"WATCH", &self.position_key]);
+        checks.push(&[b"GET", &self.position_key]);
+        // A command that fails inside MULTI undoes nothing. Only those on a field can fail, when the key is no hash.
+        keys.iter().filter(|_| matches!(self.spec.value, Value::Field(..))).for_each(|key| checks.push(&[b"TYPE", key]));
+        let (replies, replaced) = (self.client.send(&checks).await?, || Error::unavailable("the sink's position in Redis has changed"));
+        if position_of(replies.get(1)) != self.position {
+            return Err(replaced());
+        }
+        let types = replies.iter().skip(2).flatten().enumerate();
+        let taken = types.filter(|(row, of)| !matches!(of.as_str(), "hash" | "none") && changes.kinds.value(*row) != change::SKIPPED);
+        let refusal = |row: usize, of: &str| format!("the key \"{}\" holds a {of}, not a hash", String::from_utf8_lossy(&keys[row]));
+        let rejected: Vec<_> = taken.map(|(row, of)| (row, Error::user(SqlState::DATA_EXCEPTION, refusal(row, of)))).collect();
+        if !rejected.is_empty() {
+            return Ok(Written::RejectedRows(rejected));
+        }
+        let mut commands = Pipeline::default();
+        commands.push(&[b"MULTI"]);
+        self.spec.push_changes(&changes, &keys, &mut commands)?;
+        commands.push(&[b"SET", &self.position_key, changes.end.to_string().as_bytes()]);
+        commands.push(&[b"EXEC"]);
+        self.client.send(&commands).await?.pop().flatten().ok_or_else(replaced)?;
+        self.position = changes.end;
+        Ok(Written::All)
+    }
+}

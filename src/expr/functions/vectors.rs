@@ -1,0 +1,119 @@
+//! pgvector's functions and operators of `vector`.
+
+use super::enums::map_elements;
+use super::kernel::{Call, Emit, Float8, Int4, Jsonb, Kind, Text, functions};
+use super::types::Type;
+use super::{Overload, Returns};
+use arrow::array::{ArrayRef, AsArray};
+use arrow::datatypes::Int32Type;
+use eddyline_types::vector::{self, Distance, VectorBuilder, Vectors, check_operands};
+use eddyline_types::{Error, Result, SqlState};
+use std::sync::Arc;
+
+/// The function that asks a model. Planners take its calls out of expressions; the first argument has the options of the endpoint.
+pub const EMBEDDING: &str = "openai_embedding";
+
+struct Vector;
+
+impl Kind for Vector {
+    const TYPE: Type = Type::Vector;
+    type Item<'a> = &'a [f32];
+    type Column<'a> = Vectors<'a>;
+    type Builder = VectorBuilder;
+
+    fn column(array: &ArrayRef) -> Vectors<'_> {
+        Vectors::new(array)
+    }
+
+    fn get<'a>(column: &Self::Column<'a>, row: usize) -> Self::Item<'a> {
+        column.value(row)
+    }
+
+    fn builder(_rows: usize) -> VectorBuilder {
+        VectorBuilder::default()
+    }
+
+    fn null(builder: &mut VectorBuilder) {
+        builder.push(None);
+    }
+
+    fn finish(builder: VectorBuilder) -> ArrayRef {
+        Arc::new(builder.finish())
+    }
+}
+
+impl Emit<Vector> for Vec<f32> {
+    fn emit(self, out: &mut VectorBuilder) -> Result<()> {
+        if self.iter().any(|value| value.is_infinite()) {
+            return Err(out_of_range("overflow"));
+        }
+        vector::check(&self).map(|()| out.push(Some(&self)))
+    }
+}
+
+fn out_of_range(how: &str) -> Error {
+    Error::user(SqlState::NUMERIC_OUT_OF_RANGE, format!("value out of range: {how}"))
+}
+
+fn distance(kind: Distance, a: &[f32], b: &[f32]) -> Result<f64> {
+    check_operands(a, b).map(|()| kind.between(a, b))
+}
+
+fn paired(a: &[f32], b: &[f32], combine: impl Fn(f32, f32) -> f32) -> Result<Vec<f32>> {
+    check_operands(a, b).map(|()| a.iter().zip(b).map(|(a, b)| combine(*a, *b)).collect())
+}
+
+fn product(a: &[f32], b: &[f32]) -> Result<Vec<f32>> {
+    let is_lost = a.iter().zip(b).any(|(a, b)| a * b == 0.0 && *a != 0.0 && *b != 0.0);
+    paired(a, b, |a, b| a * b).and_then(|all| if is_lost { Err(out_of_range("underflow")) } else { Ok(all) })
+}
+
+fn subvector(all: &[f32], start: i32, count: i32) -> Vec<f32> {
+    let place = |number: i64| (number - 1).clamp(0, all.len() as i64) as usize;
+    all[place(start.into())..place(i64::from(start) + i64::from(count.max(0)))].to_vec()
+}
+
+fn misplaced_embedding(_options: eddyline_types::json::Json<'_>, _text: &str) -> Result<Vec<f32>> {
+    Err(Error::unsupported("openai_embedding() is not supported here")
+        .with_hint("Call it in the select list of a materialized view or sink, or in a SELECT with a constant or a parameter as its text."))
+}
+
+/// The cast to `vector(n)`, also of the elements of an array.
+fn of_length(call: &Call<'_>) -> Result<ArrayRef> {
+    let dimensions = call.args[1].as_primitive::<Int32Type>().value(0) as usize;
+    map_elements(&call.args[0], &|values| {
+        Vectors::new(values).iter().flatten().try_for_each(|value| vector::check_length(value, dimensions)).map(|()| values.clone())
+    })
+}
+
+pub(super) fn all() -> Vec<Overload> {
+    let mut all = functions! {
+        "<->"(a: Vector, b: Vector) -> Float8 { distance(Distance::L2, a, b) }
+        "<#>"(a: Vector, b: Vector) -> Float8 { distance(Distance::InnerProduct, a, b) }
+        "<=>"(a: Vector, b: Vector) -> Float8 { distance(Distance::Cosine, a, b) }
+        "<+>"(a: Vector, b: Vector) -> Float8 { distance(Distance::L1, a, b) }
+        "+"(a: Vector, b: Vector) -> Vector { paired(a, b, |a, b| a + b) }
+        "-"(a: Vector, b: Vector) -> Vector { paired(a, b, |a, b| a - b) }
+        "*"(a: Vector, b: Vector) -> Vector { product(a, b) }
+        "||"(a: Vector, b: Vector) -> Vector { [a, b].concat() }
+        "cosine_distance"(a: Vector, b: Vector) -> Float8 { distance(Distance::Cosine, a, b) }
+        "inner_product"(a: Vector, b: Vector) -> Float8 { 0.0 - distance(Distance::InnerProduct, a, b)? }
+        "l1_distance"(a: Vector, b: Vector) -> Float8 { distance(Distance::L1, a, b) }
+        "l2_distance"(a: Vector, b: Vector) -> Float8 { distance(Distance::L2, a, b) }
+        "l2_normalize"(a: Vector) -> Vector { Distance::Cosine.prepared(a).unwrap_or_else(|| a.to_vec()) }
+        "openai_embedding"(options: Jsonb, text: Text) -> Vector { misplaced_embedding(options, text) }
+        "subvector"(a: Vector, start: Int4, count: Int4) -> Vector { subvector(a, start, count) }
+        "vector_dims"(a: Vector) -> Int4 { a.len() as i32 }
+        "vector_l2_squared_distance"(a: Vector, b: Vector) -> Float8 { check_operands(a, b).map(|()| f64::from(vector::squared_l2(a, b))) }
+        "vector_negative_inner_product"(a: Vector, b: Vector) -> Float8 { distance(Distance::InnerProduct, a, b) }
+        "vector_norm"(a: Vector) -> Float8 { vector::norm(a) }
+    };
+    all.push(Overload {
+        name: "eddy_vector_of",
+        args: &[Type::Any, Type::Int4],
+        variadic: false,
+        returns: Returns::Like,
+        kernel: of_length,
+    });
+    all
+}

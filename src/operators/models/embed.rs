@@ -1,0 +1,295 @@
+//! `openai_embedding()` in a view. No barrier waits for the endpoint: a row is emitted with NULL, and again when its vector has come.
+//!
+//! A vector is stored by the digest of its text while any row has that text. So a retraction takes back what was emitted, even if the
+//! endpoint would answer differently now, and only a text that no row had before the epoch costs a request.
+
+use super::embedding_queue::{Digest, EmbeddingQueue};
+use super::{emit, numbers};
+use crate::state::write::StateTable;
+use crate::{OpContext, Operator, StateRequest, StateRows, Step, row_errors};
+use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, BooleanArray, RecordBatch, UInt32Array};
+use arrow::compute::take_arrays;
+use arrow::datatypes::{Int64Type, SchemaRef};
+use eddyline_expr::RowError;
+use eddyline_protocol::plan::EmbedNode;
+use eddyline_protocol::{Barrier, BarrierKind, TableDesc};
+use eddyline_types::vector::{self, Vectors};
+use eddyline_types::{Chunk, Error, Result, TableId};
+use sha2::{Digest as _, Sha256};
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::ops::Bound;
+use std::sync::Arc;
+
+/// Texts that are in memory while they wait for the endpoint. The others are read back from their table.
+const MAX_ASKED: usize = 2048;
+const MAX_ASKED_BYTES: usize = 16 << 20;
+
+/// A text in the epoch that is being closed.
+#[derive(Default)]
+struct Content {
+    /// How many rows have it.
+    rows: i64,
+    is_answered: bool,
+    vector: Option<Vec<f32>>,
+    /// Its stored row is out of date.
+    is_changed: bool,
+    /// Changes of earlier epochs wait for it.
+    has_waiting: bool,
+    /// The answer that this epoch brings.
+    answer: Option<Result<Vec<f32>>>,
+}
+
+/// What the closing of an epoch does next.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    ReadContents,
+    ReadAnswered,
+    ReadBacklog,
+    Done,
+}
+
+/// See the module's documentation.
+pub struct Embed {
+    text: usize,
+    contents: StateTable,
+    waiting: StateTable,
+    queue: Arc<EmbeddingQueue>,
+    /// Of the input and the output.
+    schemas: [SchemaRef; 2],
+    input: Vec<Chunk>,
+    epoch: i64,
+    /// The digest of each input row; `None` for NULL and the empty text.
+    digests: Vec<Option<Digest>>,
+    touched: BTreeMap<Digest, Content>,
+    phase: Phase,
+    /// Texts that the endpoint's task has, with their sizes.
+    asked: HashMap<Digest, usize>,
+    asked_bytes: usize,
+    /// Where the pass over the waiting changes is, while one is under way.
+    backlog: Option<Bound<Vec<u8>>>,
+    /// A text has found no room in memory since that pass began.
+    needs_pass: bool,
+    output: VecDeque<Chunk>,
+}
+
+fn digest_at(rows: &RecordBatch, row: usize) -> Result<Digest> {
+    rows.column(0).as_binary::<i32>().value(row).try_into().map_err(|_| Error::corruption("the digest of a text is damaged"))
+}
+
+fn digest_column<'a>(digests: impl Iterator<Item = &'a Digest>) -> ArrayRef {
+    Arc::new(BinaryArray::from_iter_values(digests))
+}
+
+impl Embed {
+    /// An operator with the given input and output schemas.
+    pub fn new(
+        node: &EmbedNode,
+        schemas: [&SchemaRef; 2],
+        tables: &dyn Fn(TableId) -> Result<TableDesc>,
+        queue: Arc<EmbeddingQueue>,
+    ) -> Result<Self> {
+        Ok(Embed {
+            text: node.text,
+            contents: StateTable::new(tables(node.contents)?)?,
+            waiting: StateTable::new(tables(node.waiting)?)?,
+            queue,
+            schemas: schemas.map(|schema| row_errors::nullable(schema)),
+            input: Vec::new(),
+            epoch: 0,
+            digests: Vec::new(),
+            touched: BTreeMap::new(),
+            phase: Phase::Done,
+            asked: HashMap::new(),
+            asked_bytes: 0,
+            backlog: None,
+            needs_pass: true,
+            output: VecDeque::new(),
+        })
+    }
+
+    fn reads_backlog(&self) -> bool {
+        (self.backlog.is_some() || self.needs_pass) && self.asked.len() < MAX_ASKED / 2 && self.asked_bytes < MAX_ASKED_BYTES / 2
+    }
+
+    fn ask<'t>(&mut self, texts: impl IntoIterator<Item = (Digest, &'t str)>) {
+        let mut new = Vec::new();
+        for (digest, text) in texts {
+            if self.asked.contains_key(&digest) {
+                continue;
+            }
+            if self.asked.len() >= MAX_ASKED || self.asked_bytes >= MAX_ASKED_BYTES {
+                self.needs_pass = true;
+                break;
+            }
+            self.asked.insert(digest, text.len());
+            self.asked_bytes += text.len();
+            new.push((digest, text.to_owned()));
+        }
+        self.queue.ask(new);
+    }
+
+    /// Joins what is stored of the epoch's texts with its changes and answers, and stores the result.
+    fn update_contents(&mut self, stored: &RecordBatch, cx: &mut OpContext) -> Result<()> {
+        for row in 0..stored.num_rows() {
+            let Some(content) = self.touched.get_mut(&digest_at(stored, row)?) else { continue };
+            content.rows += stored.column(1).as_primitive::<Int64Type>().value(row);
+            content.is_answered = stored.column(2).as_boolean().value(row);
+            content.has_waiting = !content.is_answered;
+            content.vector = Vectors::new(stored.column(3)).get(row).map(<[f32]>::to_vec);
+        }
+        for content in self.touched.values_mut().filter(|content| content.answer.is_some() && !content.is_answered) {
+            (content.is_answered, content.is_changed) = (true, true);
+            content.vector = content.answer.as_ref().and_then(|answer| answer.as_ref().ok()).cloned();
+        }
+        let (digests, changed): (Vec<&Digest>, Vec<&Content>) = self.touched.iter().filter(|(_, content)| content.is_changed).unzip();
+        let columns = vec![
+            digest_column(digests.into_iter()),
+            numbers(changed.iter().map(|content| content.rows)),
+            Arc::new(BooleanArray::from(changed.iter().map(|content| content.is_answered).collect::<Vec<_>>())),
+            vector::column(changed.iter().map(|content| content.vector.as_ref().filter(|_| content.rows != 0))),
+        ];
+        cx.writes.extend(self.contents.write(columns, &changed.iter().map(|content| content.rows == 0).collect::<Vec<_>>())?);
+        Ok(())
+    }
+
+    /// Emits the epoch's changes, and stores those that have to wait.
+    fn pass_input(&mut self, cx: &mut OpContext) -> Result<()> {
+        let (input, digests) = (Chunk::concat(&self.schemas[0], &std::mem::take(&mut self.input))?, std::mem::take(&mut self.digests));
+        let vectors = vector::column(digests.iter().map(|digest| self.touched.get(digest.as_ref()?)?.vector.as_ref()));
+        let weights = (0..input.num_rows()).map(|row| input.weight(row)).collect();
+        emit(&mut self.output, &self.schemas[1], [input.batch().columns(), &[vectors]].concat(), weights)?;
+        let waits = |digest: &Digest| self.touched.get(digest).is_some_and(|content| !content.is_answered && content.rows != 0);
+        let waiting: Vec<(Digest, usize)> =
+            digests.iter().zip(0..).filter_map(|(digest, row)| Some((digest.filter(waits)?, row))).collect();
+        let mut columns = vec![
+            digest_column(waiting.iter().map(|(digest, _)| digest)),
+            numbers(waiting.iter().map(|_| self.epoch)),
+            numbers(waiting.iter().map(|(_, row)| *row as i64)),
+            numbers(waiting.iter().map(|(_, row)| input.weight(*row))),
+        ];
+        columns.extend(take_arrays(input.batch().columns(), &waiting.iter().map(|(_, row)| *row as u32).collect::<UInt32Array>(), None)?);
+        cx.writes.extend(self.waiting.write(columns, &vec![false; waiting.len()])?);
+        let texts = input.column(self.text).as_string::<i32>();
+        self.ask(waiting.into_iter().map(|(digest, row)| (digest, texts.value(row))));
+        Ok(())
+    }
+
+    /// Emits waiting changes again with their vectors, and deletes them.
+    fn release(&mut self, stored: &RecordBatch, cx: &mut OpContext) -> Result<()> {
+        cx.writes.extend(self.waiting.write(stored.columns().to_vec(), &vec![true; stored.num_rows()])?);
+        let (row_columns, weights) = (&stored.columns()[EmbedNode::WAITING_COLUMNS..], stored.column(3).as_primitive::<Int64Type>());
+        let (mut changes, mut errors) = (Vec::new(), Vec::new());
+        for row in 0..stored.num_rows() {
+            match self.touched.get(&digest_at(stored, row)?).and_then(|content| content.answer.as_ref()) {
+                Some(Ok(vector)) => {
+                    changes.extend([(row as u32, -weights.value(row), None), (row as u32, weights.value(row), Some(vector))])
+                }
+                Some(Err(error)) => errors.push(RowError { row, sqlstate: error.sqlstate().0.into(), message: error.message().into() }),
+                None => {}
+            }
+        }
+        let rows = Chunk::new(RecordBatch::try_new(self.schemas[0].clone(), row_columns.to_vec())?, weights.clone())?;
+        row_errors::record(cx, "openai_embedding()", &rows, &errors);
+        let mut columns = take_arrays(row_columns, &changes.iter().map(|change| change.0).collect::<UInt32Array>(), None)?;
+        columns.push(vector::column(changes.iter().map(|change| change.2)));
+        emit(&mut self.output, &self.schemas[1], columns, changes.iter().map(|change| change.1).collect())
+    }
+
+    fn ask_backlog(&mut self, page: &StateRows) -> Result<()> {
+        let last = page.keys.as_ref().and_then(|keys| keys.iter().flatten().next_back());
+        self.backlog = last.filter(|_| !page.last).map(|key| Bound::Excluded(key.to_vec()));
+        let (texts, mut open) = (page.rows.column(EmbedNode::WAITING_COLUMNS + self.text).as_string::<i32>(), Vec::new());
+        for row in 0..texts.len() {
+            let digest = digest_at(&page.rows, row)?;
+            // The page is as of the epoch before this one.
+            let is_settled = self.touched.get(&digest).is_some_and(|content| content.is_answered || content.rows == 0);
+            open.extend((!is_settled).then(|| (digest, texts.value(row))));
+        }
+        self.ask(open);
+        Ok(())
+    }
+
+    fn next_request(&mut self) -> Result<Option<StateRequest>> {
+        let keys = |table: &StateTable, digests: ArrayRef| table.codec.encode(std::slice::from_ref(&digests), digests.len());
+        if self.phase == Phase::ReadContents {
+            self.phase = Phase::ReadAnswered;
+            return Ok(Some(StateRequest::Get {
+                table: self.contents.desc.id,
+                keys: keys(&self.contents, digest_column(self.touched.keys()))?,
+            }));
+        }
+        if self.phase == Phase::ReadAnswered {
+            self.phase = Phase::ReadBacklog;
+            let settled = self.touched.iter().filter(|(_, content)| content.has_waiting && (content.is_answered || content.rows == 0));
+            let prefixes = keys(&self.waiting, digest_column(settled.map(|(digest, _)| digest)))?;
+            return Ok(Some(StateRequest::Prefixes { table: self.waiting.desc.id, prefixes }));
+        }
+        if std::mem::replace(&mut self.phase, Phase::Done) == Phase::Done || !self.reads_backlog() {
+            self.touched.clear();
+            return Ok(None);
+        }
+        // A pass that begins now does not see the changes of this epoch.
+        self.needs_pass &= self.backlog.is_some() || self.touched.iter().any(|(digest, content)| self.is_left_out(digest, content));
+        let range = (self.backlog.take().unwrap_or(Bound::Unbounded), Bound::Unbounded);
+        Ok(Some(StateRequest::Range { table: self.waiting.desc.id, range, limit: MAX_ASKED / 2, reverse: false }))
+    }
+
+    fn is_left_out(&self, digest: &Digest, content: &Content) -> bool {
+        !content.is_answered && content.rows != 0 && !self.asked.contains_key(digest)
+    }
+}
+
+impl Operator for Embed {
+    fn push(&mut self, _port: usize, chunk: Chunk, _cx: &mut OpContext) -> Result<()> {
+        for (row, text) in chunk.column(self.text).as_string::<i32>().iter().enumerate() {
+            let digest: Option<Digest> = text.filter(|text| !text.is_empty()).map(|text| Sha256::digest(text).into());
+            digest.iter().for_each(|digest| self.touched.entry(*digest).or_default().rows += chunk.weight(row));
+            self.digests.push(digest);
+        }
+        self.input.push(chunk);
+        Ok(())
+    }
+
+    fn step(&mut self, _cx: &mut OpContext) -> Result<Step> {
+        Ok(match self.output.pop_front() {
+            Some(chunk) => Step::Emit(chunk),
+            None if !self.input.is_empty() && self.phase == Phase::Done => Step::Done,
+            None => self.next_request()?.map_or(Step::Done, |request| Step::Need(vec![request])),
+        })
+    }
+
+    fn supply(&mut self, stored: StateRows, cx: &mut OpContext) -> Result<()> {
+        match self.phase {
+            Phase::ReadAnswered => self.update_contents(&stored.rows, cx).and_then(|()| self.pass_input(cx)),
+            Phase::ReadBacklog => self.release(&stored.rows, cx),
+            Phase::ReadContents | Phase::Done => self.ask_backlog(&stored),
+        }
+    }
+
+    fn barrier(&mut self, barrier: &Barrier, cx: &mut OpContext) -> Result<()> {
+        if barrier.kind == BarrierKind::Initial {
+            return Ok(());
+        }
+        self.touched.values_mut().for_each(|content| content.is_changed = content.rows != 0);
+        for (digest, answer) in self.queue.take_answers() {
+            self.asked_bytes -= self.asked.remove(&digest).unwrap_or(0);
+            self.touched.entry(digest).or_default().answer = Some(answer);
+            cx.is_changed = true;
+        }
+        self.epoch = barrier.epoch.0 as i64;
+        self.phase = if self.input.is_empty() && self.touched.is_empty() { Phase::ReadBacklog } else { Phase::ReadContents };
+        Ok(())
+    }
+
+    fn wake_at(&self) -> Option<u64> {
+        (self.reads_backlog() || self.queue.has_answers()).then_some(0)
+    }
+
+    fn state_rows(&self) -> usize {
+        self.asked.len()
+    }
+
+    fn memory_bytes(&self) -> usize {
+        self.asked_bytes + self.input.iter().map(Chunk::size_bytes).sum::<usize>()
+    }
+}

@@ -1,0 +1,69 @@
+//! What an [`super::embed::Embed`] operator shares with the task that asks the endpoint for it.
+
+use eddyline_types::Result;
+use std::collections::VecDeque;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, Waker};
+
+/// The SHA-256 of a text.
+pub type Digest = [u8; 32];
+
+/// See the module's documentation.
+#[derive(Debug, Default)]
+pub struct EmbeddingQueue(Mutex<Shared>);
+
+#[derive(Debug, Default)]
+struct Shared {
+    wanted: VecDeque<(Digest, String)>,
+    answers: Vec<(Digest, Result<Vec<f32>>)>,
+    outage: Option<String>,
+    waker: Option<Waker>,
+}
+
+impl EmbeddingQueue {
+    fn shared(&self) -> MutexGuard<'_, Shared> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn ask(&self, texts: Vec<(Digest, String)>) {
+        let mut shared = self.shared();
+        shared.wanted.extend(texts);
+        let is_empty = shared.wanted.is_empty();
+        shared.waker.take_if(|_| !is_empty).into_iter().for_each(Waker::wake);
+    }
+
+    pub(super) fn take_answers(&self) -> Vec<(Digest, Result<Vec<f32>>)> {
+        std::mem::take(&mut self.shared().answers)
+    }
+
+    pub(super) fn has_answers(&self) -> bool {
+        !self.shared().answers.is_empty()
+    }
+
+    /// Takes up to `count` texts, once there is one. Each must be answered.
+    pub fn poll_texts(&self, count: usize, cx: &mut Context<'_>) -> Poll<Vec<(Digest, String)>> {
+        let mut shared = self.shared();
+        match shared.wanted.len().min(count) {
+            0 => {
+                shared.waker = Some(cx.waker().clone());
+                Poll::Pending
+            }
+            count => Poll::Ready(shared.wanted.drain(..count).collect()),
+        }
+    }
+
+    /// Gives vectors, or the reasons why texts will never have one. The next barrier takes them.
+    pub fn answer(&self, answers: impl IntoIterator<Item = (Digest, Result<Vec<f32>>)>) {
+        self.shared().answers.extend(answers);
+    }
+
+    /// Why the endpoint gives no answers at the moment.
+    pub fn outage(&self) -> Option<String> {
+        self.shared().outage.clone()
+    }
+
+    /// Sets or clears that reason.
+    pub fn set_outage(&self, reason: Option<String>) {
+        self.shared().outage = reason;
+    }
+}

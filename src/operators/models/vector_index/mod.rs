@@ -1,0 +1,215 @@
+//! The writer of an HNSW index. Its graphs and their logs are in `eddyline_hnsw`; frontends replay the logs and search their own copies.
+//!
+//! New rows enter the graph as they come, which holds their senders back. Removals wait for the barrier, so a row that comes back with the
+//! same key and vector leaves the graph alone. A segment with many removed entries is rebuilt a piece at each barrier: its other entries
+//! move to the open segment.
+
+mod segments;
+
+use super::{emit, numbers};
+use crate::state::write::{StateTable, sorted};
+use crate::{OpContext, Operator, StateRequest, StateRows, Step, row_errors};
+use arrow::array::{AsArray, BinaryArray};
+use arrow::datatypes::{Int64Type, SchemaRef};
+use eddyline_expr::RowError;
+use eddyline_hnsw::{Shape, vector_hash};
+use eddyline_protocol::plan::{SegmentHead, VectorIndexNode};
+use eddyline_protocol::{Barrier, BarrierKind, TableDesc};
+use eddyline_types::vector::{Vectors, check_length};
+use eddyline_types::{Chunk, KeyCodec, KeyField, Result, TableId};
+use segments::{Place, Segments};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+/// Insertions of one step.
+const STEP_ROWS: usize = 8;
+/// Entries that a rebuild moves at a barrier, besides one for each new row. Writers of the table wait for them.
+const MOVES: usize = 128;
+
+/// A row's key and the hash of its vector.
+type Identity = (Vec<u8>, i64);
+
+/// What an epoch has done to a row.
+#[derive(Default)]
+struct Change {
+    weight: i64,
+    /// The entry that this epoch has added for it.
+    place: Option<Place>,
+}
+
+/// What is to be done before the next message.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    LoadHeads,
+    Insert,
+    FindRemoved,
+    Rebuild { moves: usize },
+}
+
+/// See the module's documentation.
+pub struct VectorIndex {
+    shape: Shape,
+    heads: TableId,
+    entries: StateTable,
+    segments: Segments,
+    key: KeyCodec,
+    schema: SchemaRef,
+    phase: Phase,
+    changes: BTreeMap<Identity, Change>,
+    /// Rows of the last chunk that need an entry.
+    new: VecDeque<(Identity, Vec<f32>)>,
+    output: VecDeque<Chunk>,
+}
+
+impl VectorIndex {
+    /// An operator whose output is stored in the table `heads`. A segment is full when a reader needs `segment_bytes` for it.
+    pub fn new(
+        node: &VectorIndexNode,
+        input: &SchemaRef,
+        heads: TableDesc,
+        tables: &dyn Fn(TableId) -> Result<TableDesc>,
+        segment_bytes: u64,
+    ) -> Result<Self> {
+        Ok(VectorIndex {
+            shape: node.shape,
+            heads: heads.id,
+            entries: StateTable::new(tables(node.entries)?)?,
+            segments: Segments::new(node.shape, StateTable::new(tables(node.pages)?)?, segment_bytes),
+            key: KeyCodec::new(input.fields()[1..].iter().map(|field| KeyField::ascending(field.data_type().clone())).collect())?,
+            schema: heads.schema,
+            phase: Phase::LoadHeads,
+            changes: BTreeMap::new(),
+            new: VecDeque::new(),
+            output: VecDeque::new(),
+        })
+    }
+
+    fn insert_some(&mut self) -> Result<Step> {
+        for _ in 0..STEP_ROWS.min(self.new.len()) {
+            let segment = self.segments.open();
+            if let Some(request) = self.segments.load(segment)? {
+                return Ok(Step::Need(vec![request]));
+            }
+            let Some((identity, vector)) = self.new.pop_front() else { break };
+            let place = self.segments.insert(segment, &identity.0, &vector)?;
+            self.changes.entry(identity).or_default().place = Some(place);
+        }
+        Ok(if self.new.is_empty() { Step::Done } else { Step::Again })
+    }
+
+    /// Drops what the epoch has undone, and asks where the rows are that it has removed.
+    fn find_removed(&mut self) -> Result<Step> {
+        for place in self.changes.values_mut().filter(|change| change.weight <= 0).filter_map(|change| change.place.take()) {
+            self.segments.remove(place)?;
+        }
+        self.changes.retain(|_, change| change.weight != 0);
+        let removed: Vec<&Identity> = self.changes.iter().filter(|(_, change)| change.weight < 0).map(|(identity, _)| identity).collect();
+        self.phase = Phase::Rebuild { moves: MOVES + self.changes.len() - removed.len() };
+        let keys = Arc::new(BinaryArray::from_iter_values(removed.iter().map(|identity| &identity.0)));
+        let keys = self.entries.codec.encode(&[keys, numbers(removed.iter().map(|identity| identity.1))], removed.len())?;
+        Ok(Step::Need(vec![StateRequest::Get { table: self.entries.desc.id, keys: sorted(&keys)?.0 }]))
+    }
+
+    fn move_one(&mut self, stale: i64, moves: usize, cx: &mut OpContext) -> Result<Step> {
+        let open = self.segments.open();
+        for segment in [stale, open] {
+            if let Some(request) = self.segments.load(segment)? {
+                return Ok(Step::Need(vec![request]));
+            }
+        }
+        let (key, vector) = self.segments.take_next(stale)?;
+        let place = self.segments.insert(open, &key, &vector)?;
+        self.changes.entry((key, vector_hash(&vector) as i64)).or_default().place = Some(place);
+        (self.phase, cx.is_changed) = (Phase::Rebuild { moves: moves - 1 }, true);
+        Ok(Step::Again)
+    }
+
+    fn write(&mut self, cx: &mut OpContext) -> Result<()> {
+        let (identities, places): (Vec<Identity>, Vec<_>) =
+            std::mem::take(&mut self.changes).into_iter().map(|(of, change)| (of, change.place)).unzip();
+        let columns = vec![
+            Arc::new(BinaryArray::from_iter_values(identities.iter().map(|identity| &identity.0))),
+            numbers(identities.iter().map(|identity| identity.1)),
+            numbers(places.iter().map(|place| place.unwrap_or_default().0)),
+            numbers(places.iter().map(|place| place.unwrap_or_default().1.into())),
+        ];
+        cx.writes.extend(self.entries.write(columns, &places.iter().map(Option::is_none).collect::<Vec<_>>())?);
+        let (heads, weights): (Vec<_>, _) = self.segments.write(cx)?.into_iter().unzip();
+        emit(&mut self.output, &self.schema, SegmentHead::columns(&heads), weights)
+    }
+}
+
+impl Operator for VectorIndex {
+    fn push(&mut self, _port: usize, chunk: Chunk, cx: &mut OpContext) -> Result<()> {
+        let (keys, vectors) = (self.key.encode(&chunk.batch().columns()[1..], chunk.num_rows())?, Vectors::new(chunk.column(0)));
+        let (mut added, mut errors) = (Vec::new(), Vec::new());
+        for (row, vector) in vectors.iter().enumerate().filter_map(|(row, vector)| Some((row, vector?))) {
+            if let Err(error) = check_length(vector, self.shape.dimensions) {
+                errors.push(RowError { row, sqlstate: error.sqlstate().0.into(), message: error.message().into() });
+            } else if let Some(vector) = self.shape.distance.prepared(vector) {
+                let identity = (keys.value(row).to_vec(), vector_hash(&vector) as i64);
+                self.changes.entry(identity.clone()).or_default().weight += chunk.weight(row);
+                added.extend((chunk.weight(row) > 0).then_some((identity, vector)));
+            }
+        }
+        let mut seen = std::collections::HashSet::new();
+        added.retain(|(of, _)| {
+            self.changes.get(of).is_some_and(|change| change.weight > 0 && change.place.is_none()) && seen.insert(of.clone())
+        });
+        self.new = added.into();
+        row_errors::record(cx, "the vector index", &chunk, &errors);
+        Ok(())
+    }
+
+    fn step(&mut self, cx: &mut OpContext) -> Result<Step> {
+        if let Some(chunk) = self.output.pop_front() {
+            return Ok(Step::Emit(chunk));
+        }
+        match self.phase {
+            Phase::LoadHeads => {
+                self.phase = Phase::Insert;
+                Ok(Step::Need(vec![StateRequest::Load(self.heads)]))
+            }
+            Phase::Insert => self.insert_some(),
+            Phase::FindRemoved => self.find_removed(),
+            Phase::Rebuild { moves } => match self.segments.stale().filter(|_| moves > 0) {
+                Some(stale) => self.move_one(stale, moves, cx),
+                None => {
+                    self.phase = Phase::Insert;
+                    self.write(cx).map(|()| Step::Again)
+                }
+            },
+        }
+    }
+
+    fn supply(&mut self, StateRows { table, rows, .. }: StateRows, _cx: &mut OpContext) -> Result<()> {
+        if table == self.heads {
+            SegmentHead::of_rows(&rows).for_each(|head| self.segments.restore(head));
+            return Ok(());
+        }
+        if table == self.segments.pages.desc.id {
+            return self.segments.supply(&rows);
+        }
+        let [segments, entries] = [2, 3].map(|at| rows.column(at).as_primitive::<Int64Type>().values());
+        segments.iter().zip(entries).try_for_each(|(segment, entry)| self.segments.remove((*segment, *entry as u32)))
+    }
+
+    fn barrier(&mut self, barrier: &Barrier, _cx: &mut OpContext) -> Result<()> {
+        if barrier.kind != BarrierKind::Initial && (!self.changes.is_empty() || self.segments.stale().is_some()) {
+            self.phase = Phase::FindRemoved;
+        }
+        Ok(())
+    }
+
+    fn wake_at(&self) -> Option<u64> {
+        self.segments.stale().map(|_| 0)
+    }
+
+    fn state_rows(&self) -> usize {
+        self.segments.entries()
+    }
+
+    fn memory_bytes(&self) -> usize {
+        self.segments.memory_bytes()
+    }
+}

@@ -1,0 +1,138 @@
+//! Operators that serve models: vector indexes, embeddings, and the history of a relation. Each has one shard, and writes its tables at every barrier.
+
+use crate::catalog::ConnectorSpec;
+use arrow::array::{ArrayRef, AsArray, Int64Array, RecordBatch};
+use arrow::datatypes::{DataType, Field, Int64Type};
+use eddyline_hnsw::Shape;
+use eddyline_types::{TableId, sql_types, vector};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+fn required(name: &str, data_type: DataType) -> Field {
+    Field::new(name, data_type, false)
+}
+
+/// An HNSW index. Its input is a vector, then the row's key. Its output is a [`SegmentHead`] for each segment.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VectorIndexNode {
+    /// Its parameters.
+    pub shape: Shape,
+    /// The logs of the segments: [`VectorIndexNode::page_fields`].
+    pub pages: TableId,
+    /// Where each row is: [`VectorIndexNode::entry_fields`].
+    pub entries: TableId,
+}
+
+impl VectorIndexNode {
+    /// The first two are the key.
+    pub fn page_fields() -> Vec<Field> {
+        let numbers = ["segment", "page", "stamp"].map(|name| required(name, DataType::Int64));
+        numbers.into_iter().chain([required("records", DataType::Binary)]).collect()
+    }
+
+    /// The first two are the key.
+    pub fn entry_fields() -> Vec<Field> {
+        let numbers = ["vector_hash", "segment", "entry"].map(|name| required(name, DataType::Int64));
+        [required("key", DataType::Binary)].into_iter().chain(numbers).collect()
+    }
+}
+
+/// One segment of a vector index at an epoch.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SegmentHead {
+    /// Its number. New entries go to the highest.
+    pub segment: i64,
+    /// The length of its log.
+    pub pages: i64,
+    /// That of its last page.
+    pub stamp: i64,
+    /// Entries that were ever added.
+    pub entries: i64,
+    /// Those of them that are gone.
+    pub removed: i64,
+    /// The memory that a reader needs for it.
+    pub bytes: i64,
+}
+
+impl SegmentHead {
+    /// The first one is the key.
+    pub fn fields() -> Vec<Field> {
+        ["segment", "pages", "stamp", "entries", "removed", "bytes"].map(|name| required(name, DataType::Int64)).into()
+    }
+
+    /// Heads as columns.
+    pub fn columns(heads: &[SegmentHead]) -> Vec<ArrayRef> {
+        let values = |head: &SegmentHead| [head.segment, head.pages, head.stamp, head.entries, head.removed, head.bytes];
+        (0..6).map(|at| Arc::new(Int64Array::from_iter_values(heads.iter().map(|head| values(head)[at]))) as ArrayRef).collect()
+    }
+
+    /// The inverse of [`SegmentHead::columns`].
+    pub fn of_rows(rows: &RecordBatch) -> impl Iterator<Item = SegmentHead> {
+        (0..rows.num_rows()).map(|row| {
+            let [segment, pages, stamp, entries, removed, bytes] =
+                std::array::from_fn(|at| rows.column(at).as_primitive::<Int64Type>().value(row));
+            SegmentHead { segment, pages, stamp, entries, removed, bytes }
+        })
+    }
+}
+
+/// Appends the embedding of a text column: NULL until the endpoint has answered.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EmbedNode {
+    /// The column.
+    pub text: usize,
+    /// The options of the endpoint.
+    pub endpoint: ConnectorSpec,
+    /// Each text that some row has: [`EmbedNode::content_fields`].
+    pub contents: TableId,
+    /// The changes that were emitted with NULL: [`EmbedNode::waiting_fields`].
+    pub waiting: TableId,
+}
+
+impl EmbedNode {
+    /// Columns of a waiting change before those of its row.
+    pub const WAITING_COLUMNS: usize = 4;
+
+    /// The key is the SHA-256 of the text. A text that the endpoint has rejected is answered and has no vector.
+    pub fn content_fields() -> Vec<Field> {
+        let (digest, rows) = (required("digest", DataType::Binary), required("rows", DataType::Int64));
+        vec![digest, rows, required("is_answered", DataType::Boolean), Field::new("vector", vector::data_type(), true)]
+    }
+
+    /// The first three are the key.
+    pub fn waiting_fields(input: &[Field]) -> Vec<Field> {
+        let numbers = ["_epoch", "_number", "_weight"].map(|name| required(name, DataType::Int64));
+        let row = input.iter().map(|field| field.clone().with_nullable(true));
+        [required("_digest", DataType::Binary)].into_iter().chain(numbers).chain(row).collect()
+    }
+}
+
+/// Appends [`HistoryNode::period_fields`], and keeps every version of a row.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HistoryNode {
+    /// Input columns that are unique among the rows.
+    pub key: Vec<usize>,
+    /// Those columns, which are its key, and `valid_from` of the current version.
+    pub state: TableId,
+}
+
+impl HistoryNode {
+    /// `valid_from`, and `valid_to`, which is NULL in a current version.
+    pub fn period_fields() -> [Field; 2] {
+        ["valid_from", "valid_to"].map(|name| Field::new(name, sql_types::timestamptz(), true))
+    }
+}
+
+impl super::FragmentGraph {
+    /// The endpoints that it asks for embeddings.
+    pub fn endpoints(&self) -> impl Iterator<Item = &ConnectorSpec> {
+        let nodes = self.fragments.iter().flat_map(|fragment| &fragment.chain);
+        nodes.filter_map(|node| if let super::NodeKind::Embed(embed) = &node.kind { Some(&embed.endpoint) } else { None })
+    }
+
+    /// Its operator, if it is the job of an HNSW index.
+    pub fn vector_index(&self) -> Option<&VectorIndexNode> {
+        let mut nodes = self.fragments.iter().flat_map(|fragment| &fragment.chain);
+        nodes.find_map(|node| if let super::NodeKind::VectorIndex(index) = &node.kind { Some(index.as_ref()) } else { None })
+    }
+}

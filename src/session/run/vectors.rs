@@ -1,0 +1,45 @@
+//! What a query needs for vectors: the embeddings of its texts, and the settings of an index search.
+
+use crate::session::Session;
+use arrow::array::{Array, ArrayRef, AsArray};
+use eddyline_connect::{Answer, Endpoint};
+use eddyline_serving::Cancel;
+use eddyline_serving::direct::{Access, DirectPlan, VectorSearch};
+use eddyline_sql::statement::SelectQuery;
+use eddyline_types::{Result, vector};
+
+/// The parameters of a query, then its embeddings.
+pub(super) async fn with_embeddings(
+    session: &mut Session,
+    select: &SelectQuery,
+    given: &[ArrayRef],
+    cancel: &Cancel,
+) -> Result<Vec<ArrayRef>> {
+    let mut parameters = given.to_vec();
+    for call in &select.embeddings {
+        let texts = call.text.evaluate(&[], 1, given)?;
+        let mut found = None;
+        if let Some(text) = texts.is_valid(0).then(|| texts.as_string::<i32>().value(0)).filter(|text| !text.is_empty()) {
+            let endpoint = Endpoint::open(&call.endpoint, &session.with_secrets(&call.endpoint)?)?;
+            match cancel.race(endpoint.embed(&[text])).await? {
+                Answer::Vectors(mut vectors) => found = vectors.pop(),
+                Answer::Rejected(error) | Answer::Later(_, error) => return Err(error),
+            }
+        }
+        parameters.push(vector::column([found]));
+    }
+    Ok(parameters)
+}
+
+/// `None`: the plan searches no vector index, or the session wants exact answers.
+pub(super) fn search(session: &Session, plan: &DirectPlan) -> Option<VectorSearch> {
+    if !matches!(plan.access, Access::Nearest(_)) || !session.variables.is_on("enable_indexscan") {
+        return None;
+    }
+    let number = |name: &str| session.variables.get(name).and_then(|value| value.parse().ok()).filter(|number| *number > 0);
+    Some(VectorSearch {
+        replicas: session.frontend.serving().replicas().clone(),
+        ef: number("batch_hnsw_ef_search").or(number("hnsw.ef_search"))?,
+        max_rows: number("hnsw.max_scan_tuples")?,
+    })
+}

@@ -1,0 +1,134 @@
+//! Plans of the operators that serve models: vector indexes, embeddings and the history of a relation.
+
+use super::fragment::{Builder, Job, Open, view_job};
+use super::lower::{expression, filter_plan, project_plan};
+use super::plan::{Dist, Op, StreamPlan, column_expr};
+use crate::bind::ddl::index_methods::dimensions;
+use crate::bind::expr::embeddings::{as_call, endpoint_of};
+use arrow::datatypes::{DataType, Field};
+use datafusion::common::tree_node::Transformed;
+use datafusion::common::{Column, DFSchema};
+use datafusion::error::DataFusionError;
+use datafusion::logical_expr::{Expr as Logical, lit};
+use eddyline_expr::errors::from_datafusion;
+use eddyline_expr::walk::Walk;
+use eddyline_hnsw::Shape;
+use eddyline_protocol::catalog::Index;
+use eddyline_protocol::constraint::IndexMethod;
+use eddyline_protocol::plan::{EmbedNode, HistoryNode, SegmentHead, VectorIndexNode};
+use eddyline_protocol::{ConnectorSpec, NodeKind, Relation};
+use eddyline_types::{Error, Result, vector};
+
+/// See the nodes of these names.
+#[derive(Clone, Debug)]
+pub(crate) enum ModelOp {
+    VectorIndex(Shape),
+    Embed { text: usize, endpoint: ConnectorSpec },
+    History,
+}
+
+impl ModelOp {
+    /// The operator over all rows of a plan, with some more columns.
+    fn above(self, input: StreamPlan, appended: impl IntoIterator<Item = Field>) -> StreamPlan {
+        let input = if input.dist == Dist::Single { input } else { input.exchange(Vec::new()) };
+        let mut plan = StreamPlan { append_only: false, ..input.above(Op::Model(Box::new(self))) };
+        plan.schema.extend(appended);
+        plan
+    }
+
+    /// For EXPLAIN.
+    pub fn describe(&self) -> String {
+        match self {
+            ModelOp::VectorIndex(shape) => format!("VectorIndex {}", shape.distance.names()[3]),
+            ModelOp::Embed { endpoint, .. } => format!("Embed by {}", endpoint.options.get("model").map_or("", String::as_str)),
+            ModelOp::History => "History".into(),
+        }
+    }
+}
+
+/// The job of an index that is no B-tree, over all rows and columns of its table.
+pub(super) fn plan_index(index: &Relation, table: &Relation, of: &Index, rows: StreamPlan) -> Result<Job> {
+    let tree = match (&of.details.method, of.keys()[0].value.column()) {
+        (&IndexMethod::Hnsw { distance, m, ef_construction }, Some(column)) => {
+            let op = ModelOp::VectorIndex(Shape { distance, dimensions: dimensions(table, column)?, m, ef_construction });
+            let graph = op.above(rows.select([&[column], table.key.as_slice()].concat()), []);
+            StreamPlan { schema: SegmentHead::fields(), key: Some(vec![0]), ..graph }
+        }
+        _ => {
+            // The catalog shows a column for each key.
+            let key = Some((0..of.keys().len()).collect());
+            let none = filter_plan(rows.select(vec![table.key[0]; of.keys().len()]), expression(&lit(false), &DFSchema::empty())?);
+            StreamPlan { key, ..none }.exchange(Vec::new())
+        }
+    };
+    let name = |(at, field): (usize, &Field)| if matches!(tree.op, Op::Model(_)) { field.name().clone() } else { format!("key{}", at + 1) };
+    let names: Vec<String> = tree.schema.iter().enumerate().map(name).collect();
+    view_job(tree, &names, index, 0)
+}
+
+/// All versions of the rows of a scan that has all columns: those `wanted` of them and of the period, then the key.
+pub(super) fn history(rows: StreamPlan, mut wanted: Vec<usize>) -> Result<StreamPlan> {
+    let keyless =
+        || Error::unsupported("history() of a view whose rows may repeat is not supported").with_hint("Let its query GROUP BY a key.");
+    let key = [rows.key.clone().ok_or_else(keyless)?, vec![rows.schema.len()]].concat();
+    wanted.extend(key.iter().filter(|column| !wanted.contains(column)).collect::<Vec<_>>());
+    Ok(StreamPlan { key: Some(key), ..ModelOp::History.above(rows, HistoryNode::period_fields()) }.select(wanted))
+}
+
+/// Computes the calls of `openai_embedding()` in some expressions below them, and makes the expressions read those columns.
+/// Returns the plan with the names of its columns.
+pub(super) fn embed(mut input: StreamPlan, schema: &DFSchema, exprs: &mut [Logical]) -> Result<(StreamPlan, DFSchema)> {
+    let mut calls: Vec<Logical> = Vec::new();
+    let name = |at: usize| format!("eddy_column_{at}");
+    let width = input.schema.len();
+    for expr in exprs {
+        let replaced = expr.clone().map_up(|part| {
+            let Some(call) = as_call(&part) else { return Ok(Transformed::no(part)) };
+            if call[1].column_refs().iter().any(|column| !schema.has_column(column)) {
+                return Err(DataFusionError::External(Box::new(Error::unsupported("openai_embedding() of an embedding is not supported"))));
+            }
+            let at = calls.iter().position(|known| *known == part).unwrap_or(calls.len());
+            calls.extend((at == calls.len()).then_some(part));
+            // Each call adds a column for its text and one for its vector.
+            Ok(Transformed::yes(Logical::Column(Column::new_unqualified(name(width + 2 * at + 1)))))
+        });
+        *expr = replaced.map_err(from_datafusion)?.data;
+    }
+    for [options, text] in calls.iter().filter_map(as_call) {
+        let (count, mut fields) = (input.schema.len(), input.schema.clone());
+        let own = fields.iter().enumerate().map(|(at, field)| column_expr(at, field));
+        let exprs = own.chain([expression(text, schema)]).collect::<Result<_>>()?;
+        fields.push(Field::new("_text", DataType::Utf8, true));
+        let texts = project_plan(input, exprs, (0..count).map(Some).chain([None]).collect(), fields, false)?;
+        input = ModelOp::Embed { text: count, endpoint: endpoint_of(options)? }
+            .above(texts, [Field::new("_embedding", vector::data_type(), true)]);
+    }
+    let added = input.schema.iter().enumerate().skip(schema.fields().len()).map(|(at, field)| field.clone().with_name(name(at)));
+    let schema = DFSchema::from_unqualified_fields(added.collect(), Default::default()).and_then(|added| schema.join(&added));
+    Ok((input, schema.map_err(from_datafusion)?))
+}
+
+impl Builder {
+    pub(super) fn open_model(&mut self, plan: &StreamPlan, op: &ModelOp) -> Result<Open> {
+        let input = &plan.inputs[0];
+        let kind = match op {
+            ModelOp::VectorIndex(shape) => NodeKind::VectorIndex(Box::new(VectorIndexNode {
+                shape: *shape,
+                pages: self.table("pages", VectorIndexNode::page_fields(), vec![0, 1], 0),
+                entries: self.table("entries", VectorIndexNode::entry_fields(), vec![0, 1], 0),
+            })),
+            ModelOp::Embed { text, endpoint } => NodeKind::Embed(Box::new(EmbedNode {
+                text: *text,
+                endpoint: endpoint.clone(),
+                contents: self.table("embeddings", EmbedNode::content_fields(), vec![0], 0),
+                waiting: self.table("waiting", EmbedNode::waiting_fields(&input.schema), vec![0, 1, 2], 0),
+            })),
+            ModelOp::History => {
+                let (key, [valid_from, _]) = (input.key.clone().unwrap_or_default(), HistoryNode::period_fields());
+                let fields = key.iter().map(|column| input.schema[*column].clone().with_nullable(true)).chain([valid_from]).collect();
+                NodeKind::History(Box::new(HistoryNode { state: self.table("history", fields, (0..key.len()).collect(), 0), key }))
+            }
+        };
+        self.chain(plan, kind)
+    }
+}

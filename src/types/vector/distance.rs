@@ -1,0 +1,106 @@
+//! Distances between vectors of one length.
+//!
+//! Sums are taken in a fixed number of lanes and without fused multiplication, so every processor gives the same bits. A view relies on
+//! that when it retracts a distance on another machine.
+
+use super::simd_unsafe::accelerated;
+use serde::{Deserialize, Serialize};
+
+/// What an index orders by.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Distance {
+    /// Euclidean.
+    L2,
+    /// The negated inner product.
+    InnerProduct,
+    /// One minus the cosine.
+    Cosine,
+    /// Manhattan.
+    L1,
+}
+
+#[inline(always)]
+fn lane_sum(a: &[f32], b: &[f32], term: impl Fn(f32, f32) -> f32) -> f32 {
+    let ((a_blocks, a_rest), (b_blocks, b_rest)) = (a.as_chunks::<32>(), b.as_chunks::<32>());
+    let mut lanes = [0f32; 32];
+    for (a, b) in a_blocks.iter().zip(b_blocks) {
+        for lane in 0..32 {
+            lanes[lane] += term(a[lane], b[lane]);
+        }
+    }
+    let folded: [f32; 8] = std::array::from_fn(|lane| (lanes[lane] + lanes[lane + 8]) + (lanes[lane + 16] + lanes[lane + 24]));
+    a_rest.iter().zip(b_rest).fold(folded.iter().sum(), |sum, (a, b)| sum + term(*a, *b))
+}
+
+/// The sum of products.
+pub fn inner_product(a: &[f32], b: &[f32]) -> f32 {
+    accelerated(
+        #[inline(always)]
+        || lane_sum(a, b, |a, b| a * b),
+    )
+}
+
+/// The sum of squared differences.
+pub fn squared_l2(a: &[f32], b: &[f32]) -> f32 {
+    accelerated(
+        #[inline(always)]
+        || lane_sum(a, b, |a, b| (a - b) * (a - b)),
+    )
+}
+
+fn l1(a: &[f32], b: &[f32]) -> f32 {
+    accelerated(
+        #[inline(always)]
+        || lane_sum(a, b, |a, b| (a - b).abs()),
+    )
+}
+
+/// The Euclidean length.
+pub fn norm(vector: &[f32]) -> f64 {
+    vector.iter().map(|value| f64::from(*value).powi(2)).sum::<f64>().sqrt()
+}
+
+impl Distance {
+    /// All of them.
+    pub const ALL: [Distance; 4] = [Distance::L2, Distance::InnerProduct, Distance::Cosine, Distance::L1];
+
+    /// Its operator, its function, pgvector's operator class, and RisingWave's `distance_type`.
+    pub fn names(self) -> [&'static str; 4] {
+        match self {
+            Distance::L2 => ["<->", "l2_distance", "vector_l2_ops", "l2"],
+            Distance::InnerProduct => ["<#>", "vector_negative_inner_product", "vector_ip_ops", "inner_product"],
+            Distance::Cosine => ["<=>", "cosine_distance", "vector_cosine_ops", "cosine"],
+            Distance::L1 => ["<+>", "l1_distance", "vector_l1_ops", "l1"],
+        }
+    }
+
+    /// The value of its operator. The cosine distance to a zero vector is NaN.
+    pub fn between(self, a: &[f32], b: &[f32]) -> f64 {
+        let value = match self {
+            Distance::L2 => f64::from(squared_l2(a, b)).sqrt(),
+            Distance::InnerProduct | Distance::L1 => f64::from(self.rank(a, b)),
+            Distance::Cosine => {
+                let [both, first, second] = [(a, b), (a, a), (b, b)].map(|(x, y)| f64::from(inner_product(x, y)));
+                1.0 - (both / (first * second).sqrt()).clamp(-1.0, 1.0)
+            }
+        };
+        // SQL has one NaN and no negative zero.
+        if value.is_nan() { f64::NAN } else { value + 0.0 }
+    }
+
+    /// A vector as an index holds it: of length 1 for the cosine. `None` if it has no distance to anything.
+    pub fn prepared(self, vector: &[f32]) -> Option<Vec<f32>> {
+        let length = if self == Distance::Cosine { norm(vector) } else { 1.0 };
+        (length > 0.0).then(|| vector.iter().map(|value| (f64::from(*value) / length) as f32).collect())
+    }
+
+    /// A number that orders pairs of [`Distance::prepared`] vectors as their distance does.
+    #[inline]
+    pub fn rank(self, a: &[f32], b: &[f32]) -> f32 {
+        match self {
+            Distance::L2 | Distance::Cosine => squared_l2(a, b),
+            Distance::InnerProduct => -inner_product(a, b),
+            Distance::L1 => l1(a, b),
+        }
+    }
+}

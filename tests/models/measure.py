@@ -1,0 +1,110 @@
+"""HNSW beside pgvector, for `docs/benchmarks.md`. From `tests`: TESTED_PROGRAM=... python -m models.measure clustered [rows] | texts FOLDER [rows]."""
+
+import os
+import re
+import struct
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+import numpy as np
+from databases.conftest import Eddyline
+from models.conftest import start_pgvector
+
+QUERIES = 500
+
+
+def clustered(rows="500000"):
+    """1,000 overlapping Gaussian clusters in 128 dimensions, each spread in 16 directions of its own."""
+    draw, count = np.random.default_rng(1), 2 * int(rows) + QUERIES
+    centres, directions, cluster = draw.normal(size=(1000, 128)), draw.normal(size=(1000, 16, 128)) / 4, draw.integers(1000, size=count)
+    vectors = (centres[cluster] + draw.normal(size=(count, 128)) * 0.5).astype(np.float32)
+    for at in range(1000):
+        vectors[cluster == at] += draw.normal(size=((cluster == at).sum(), 16)) @ directions[at] * 1.5
+    return vectors, "<->", "vector_l2_ops"
+
+
+def texts(folder, rows="20000"):
+    """all-MiniLM-L6-v2 of distinct sentences in the comments and documentation below a folder."""
+    sys.path.append(str(Path(__file__).parents[2] / "examples/retrieval"))
+    from model_server import embed
+
+    files = sorted(file for file in Path(folder).rglob("*") if file.suffix in (".py", ".md", ".rst", ".txt"))
+    found = sorted({text for file in files for text in re.findall(r"[A-Z][a-z]+(?: [a-z,]+){5,14}\.", file.read_text(errors="ignore"))})
+    chosen = np.random.default_rng(1).choice(found, int(rows) + QUERIES, replace=False).tolist()
+    vectors = np.array([vector for at in range(0, len(chosen), 64) for vector in embed(chosen[at : at + 64])], np.float32)
+    # The replacements are the same vectors under other keys, slightly moved.
+    moved = vectors[QUERIES:][::-1] + np.random.default_rng(2).normal(0, 0.002, vectors[QUERIES:].shape).astype(np.float32)
+    return np.concatenate([vectors, moved / np.linalg.norm(moved, axis=1, keepdims=True)]), "<=>", "vector_cosine_ops"
+
+
+def cpu_seconds(process):
+    """Of a server and its children, living or not."""
+    children = subprocess.run(["pgrep", "-P", str(process.pid)], capture_output=True, text=True, check=False).stdout.split()
+    fields = [Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2].split()[11:15] for pid in [process.pid, *children] if Path(f"/proc/{pid}").exists()]
+    return sum(int(ticks) for own in fields for ticks in own) / os.sysconf("SC_CLK_TCK")
+
+
+def settle(database):
+    before = -1.0
+    while cpu_seconds(database.process) - before > 0.15:
+        before = cpu_seconds(database.process)
+        time.sleep(1.5)
+
+
+def load(database, table, vectors, first=0):
+    head = struct.pack(">ihh", 4 + 4 * vectors.shape[1], vectors.shape[1], 0)
+    with database.connection.cursor().copy(f"COPY {table} FROM STDIN (FORMAT binary)") as copy:
+        rows = (struct.pack(">hii", 2, 4, key) + head + vector.tobytes() for key, vector in enumerate(vectors.astype(">f4"), first))
+        copy.write(b"PGCOPY\n\xff\r\n\0" + bytes(8) + b"".join(rows) + b"\xff\xff")
+
+
+def search(database, name, operator, queries, vectors):
+    exact = [set(np.argpartition(row, 10)[:10].tolist()) for part in np.array_split(queries, 10) for row in (vectors**2).sum(axis=1) - 2 * part @ vectors.T]
+    statement, literals = f"SELECT id FROM items ORDER BY v {operator} %s::vector LIMIT 10", [str(query.tolist()) for query in queries]
+    settle(database)
+    for ef in (40, 100):
+        database.run(f"SET hnsw.ef_search = {ef}")
+
+        def run():
+            return [{key for (key,) in database.connection.execute(statement, [literal], prepare=True)} for literal in literals]
+
+        found, cpu = run(), cpu_seconds(database.process)
+        for _ in range(4):
+            run()
+        rate = 4 * len(literals) / (cpu_seconds(database.process) - cpu)
+        print(f"| {name} | ef_search {ef} | recall {np.mean([len(a & b) for a, b in zip(found, exact, strict=True)]) / 10:.3f} | {rate:,.0f} queries per CPU-second |", flush=True)
+
+
+def main(kind, *arguments):
+    vectors, operator, operator_class = {"clustered": clustered, "texts": texts}[kind](*arguments)
+    queries, (first, second) = vectors[:QUERIES], np.split(vectors[QUERIES:], 2)
+    with tempfile.TemporaryDirectory() as folder:
+        ours, theirs = Eddyline(Path(folder) / "server"), start_pgvector(shared_buffers="2GB", maintenance_work_mem="2GB", max_wal_size="8GB")
+        ours.connection.prepare_threshold = theirs.connection.prepare_threshold = 0
+        try:
+            for name, database in (("Eddyline", ours), ("pgvector", theirs)):
+                database.run(f"CREATE TABLE items (id int PRIMARY KEY, v vector({vectors.shape[1]}))")
+                for at in range(0, len(first), 50_000):
+                    load(database, "items", first[at : at + 50_000], at)
+                settle(database)
+                start, cpu = time.monotonic(), cpu_seconds(database.process)
+                database.run(f"CREATE INDEX near ON items USING hnsw (v {operator_class}) WITH (m = 16, ef_construction = 64)")
+                print(f"| {name} | built in {time.monotonic() - start:.1f} s | {cpu_seconds(database.process) - cpu:.1f} CPU-seconds |", flush=True)
+                search(database, name, operator, queries, first)
+            writer = ours.rows("SELECT sum(state_bytes) FROM eddy_catalog.operators WHERE operator LIKE 'VectorIndex%'")[0][0]
+            index = theirs.value("SELECT pg_relation_size('near')")
+            print(f"| MiB | writer's graph {int(writer) >> 20} | peak RSS {ours.resident_peak() >> 20} | pgvector's index {int(index) >> 20} |", flush=True)
+            start = time.monotonic()
+            for at in range(0, len(second), len(second) // 100):
+                load(ours, "items", second[at : at + len(second) // 100], at)
+            search(ours, f"Eddyline, every row replaced in {time.monotonic() - start:.0f} s", operator, queries, second)
+        finally:
+            ours.kill()
+            theirs.remove()
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

@@ -1,0 +1,129 @@
+"""`openai_embedding()` against an endpoint that counts its requests and fails on demand, and `examples/retrieval`."""
+
+import itertools
+import os
+import subprocess
+import sys
+import time
+
+import psycopg
+from databases.servers import Postgres
+from databases.test_example import ROOT, blocks
+from models.conftest import Model
+from producers.conftest import free_port, until
+
+WAITING = "SELECT count(*) FROM embedded WHERE v IS NULL"
+REASON = "SELECT coalesce(reason, '') FROM eddy_catalog.jobs WHERE name = 'embedded'"
+
+
+def create(server, options):
+    server.run("CREATE TABLE docs (id int PRIMARY KEY, body text, likes int)")
+    server.run(f"CREATE MATERIALIZED VIEW embedded AS SELECT id, likes, openai_embedding({options}, body) AS v FROM docs")
+
+
+def test_each_text_costs_one_call_and_retractions_take_back_the_same_vector(server, model):
+    server.run("CREATE SECRET key WITH (backend = 'meta') AS 'sk-1'")
+    create(server, model.options(api_key_secret="key", batch_size=50))
+    server.run("CREATE MATERIALIZED VIEW total AS SELECT sum(v) AS v, count(v) AS n FROM embedded")
+    server.run("INSERT INTO docs SELECT n, 'text ' || n % 3000, 0 FROM generate_series(1, 6000) n", "INSERT INTO docs VALUES (-1, NULL), (-2, '')")
+    server.expect(WAITING, [("2",)])
+    assert sorted(model.texts()) == sorted(f"text {n}" for n in range(3000))
+    assert {(request["path"], request["key"], request["model"]) for request in model.requests} == {("/v1/embeddings", "Bearer sk-1", "words")}
+    assert max(len(request["input"]) for request in model.requests) == 50 and len(model.requests) < 100
+    assert server.connection.execute("SELECT v::real[] FROM embedded WHERE id = 7").fetchone()[0][:-1] == model.vector("text 7")[:-1]
+    server.run("FLUSH")
+    server.restart()
+    server.run("UPDATE docs SET likes = likes + 1", "DELETE FROM docs WHERE id > 3000", "UPDATE docs SET id = id + 9000", "INSERT INTO docs VALUES (0, 'text 5')")
+    assert server.rows(WAITING) == [("2",)] and len(model.texts()) == 3000
+    assert server.rows("SELECT * FROM total") == server.rows("SELECT sum(v), count(v) FROM embedded")
+    server.run("DELETE FROM docs")
+    assert server.rows("SELECT * FROM total") == [(None, "0")]
+    assert "uses it" in server.refusal("DROP SECRET key")[1]
+
+
+def test_a_failing_endpoint_shows_in_the_status_and_stalls_nobody(server, model):
+    server.run("CREATE SECRET key WITH (backend = 'meta') AS 'sk-hidden'")
+    create(server, model.options(api_key_secret="key", dimensions=8))
+    server.run("CREATE MATERIALIZED VIEW counted AS SELECT count(*) FROM docs", "SET statement_timeout = '10s'")
+    faults = {
+        "401 Unauthorized: Incorrect API key ***": (401, {}, {"error": {"message": "Incorrect API key sk-hidden"}}),
+        "400 Bad Request: no such model": (400, {}, {"error": {"message": "no such model"}}),
+        "429 Too Many Requests": (429, {"retry-after": "1"}, {}),
+        "sends no embeddings": (200, {}, "<html>"),
+        "sends 0 embeddings for 1 texts": (200, {}, {"data": []}),
+        "expected 8 dimensions, not 1": (200, {}, {"data": [{"embedding": [1]}]}),
+        "takes more than 3 s": None,
+    }
+    for key, (reason, model.fault) in enumerate(faults.items(), 1):
+        if model.fault is None:
+            model.is_open.clear()
+        server.run(f"INSERT INTO docs VALUES ({key}, 'text {key}')")
+        server.expect(REASON, lambda rows, reason=reason: reason in rows[0][0])
+        server.run("UPDATE docs SET likes = id")
+        assert server.rows(f"SELECT count, ({WAITING}), (SELECT sum(likes) FROM embedded) FROM counted") == [(str(key), "1", str(key * (key + 1) // 2))]
+        model.fault = None
+        model.is_open.set()
+        server.expect(WAITING, [("0",)])
+        server.expect(REASON, [("",)])
+
+
+def test_waiting_rows_survive_changes_and_a_kill(server, model):
+    model.is_open.clear()
+    create(server, model.options())
+    server.run("INSERT INTO docs SELECT n, 'text ' || n FROM generate_series(1, 3000) n", "UPDATE docs SET body = 'new ' || id WHERE id % 3 = 0", "DELETE FROM docs WHERE id % 3 = 1")
+    server.restart()
+    server.run("UPDATE docs SET likes = 1 WHERE id < 100", "INSERT INTO docs VALUES (0, 'poison', 0)")
+    model.is_open.set()
+    server.expect(server.errors("embedded", "message"), lambda rows: len(rows) == 1 and "maximum context length" in rows[0][0])
+    server.expect(WAITING, [("1",)])
+    rows = server.connection.execute("SELECT body, v::real[], d.likes IS NOT DISTINCT FROM e.likes FROM docs d FULL JOIN embedded e USING (id) WHERE id > 0").fetchall()
+    assert len(rows) == 2000 and all(is_current and vector[:-1] == model.vector(body)[:-1] for body, vector, is_current in rows)
+
+
+def test_requests_keep_the_rate_limit(server, model):
+    create(server, model.options(batch_size=2, requests_per_minute=300))
+    server.run("INSERT INTO docs SELECT n, 'text ' || n FROM generate_series(1, 16) n")
+    server.expect(WAITING, [("0",)])
+    assert model.requests[-1]["at"] - model.requests[1]["at"] > 0.2 * 6 * 0.7
+
+
+def test_wrong_calls_are_refused(server, model):
+    create(server, f"""'{{"model": "m", "api_base": "http://127.0.0.1:{free_port()}"}}'""")
+    server.run("INSERT INTO docs VALUES (1, 'a')", "CREATE USER reader")
+    server.expect(REASON, lambda rows: "does not answer" in rows[0][0])
+    for statement, message in [
+        (f"SELECT openai_embedding({model.options(modle='m')}, 'a')", 'unknown option "modle"'),
+        (f"SELECT openai_embedding({model.options(api_key_secret='none')}, 'a')", 'secret "none" does not exist'),
+        (f"SELECT openai_embedding({model.options(batch_size=0)}, 'a')", "batch_size"),
+        (f"SELECT openai_embedding({model.options()}, 'poison')", "maximum context length"),
+        (f"SELECT openai_embedding({model.options()}, body) FROM docs", "of a column"),
+        ("SELECT openai_embedding(to_jsonb(body), 'a') FROM docs", "constant JSON object"),
+        (f"CREATE MATERIALIZED VIEW v AS SELECT id FROM docs WHERE vector_norm(openai_embedding({model.options()}, body)) > 0", "outside a select list"),
+        (f"SET ROLE reader; SELECT openai_embedding({model.options()}, 'a')", "permission denied"),
+    ]:
+        assert message in server.refusal(statement)[1]
+
+
+def test_the_retrieval_example_finds_an_edit(cleaned, server):
+    """With REAL_MODEL set, the endpoint is the example's own."""
+    library = cleaned(Postgres())
+    library.use("library")
+    tables, search = blocks("examples/retrieval/README.md")
+    library.run(tables)
+    if "REAL_MODEL" in os.environ:
+        command = [sys.executable, ROOT / "examples/retrieval/model_server.py", "0"]
+        url = cleaned(subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)).stdout.readline().strip()
+    else:
+        url = Model(384).url
+    variables = {"user": "root", "password": "unused", "host": "127.0.0.1", "port": library.port, "model_url": url, "ON_ERROR_STOP": 1}
+    subprocess.run(["psql", server.url, "-f", ROOT / "examples/retrieval/retrieval.sql", *(f"-v{name}={value}" for name, value in variables.items())], check=True)
+    server.expect("SELECT count(embedding) FROM passages", [("3",)])
+    assert server.rows(search) == [("Refunds",)] and "Vector index scan" in str(server.rows(f"EXPLAIN {search}"))
+    question = search.replace("'How do I get my money back?'", "%s")
+    with psycopg.connect(server.url, autocommit=True) as client:
+        for (key, title), topic in zip(itertools.cycle([(2, "Shipping"), (3, "Accounts")]), ["green parrots", "chess openings", "volcanic ash", "violin strings"]):
+            start = time.monotonic()
+            library.run(f"UPDATE documents SET body = 'All about {topic}' WHERE id = {key}")
+            until(lambda topic=topic: client.execute("SELECT count(embedding) FROM passages JOIN documents USING (id) WHERE body LIKE %s", [f"%{topic}"]).fetchone(), (1,))
+            assert client.execute(question, [topic]).fetchone() == (title,)
+            print(f"found after {time.monotonic() - start:.3f} s")
