@@ -104,6 +104,15 @@ impl SegmentWriter {
         chosen.into_iter().chain(covered).take(count).collect()
     }
 
+    /// Whether no selected candidate before this one covers it. Candidates are looked at only as far as the answer needs.
+    fn is_selected(&self, sorted: &[Candidate], at: usize, known: &mut [Option<bool>]) -> bool {
+        let is_selected = known[at].unwrap_or_else(|| {
+            !(0..at)
+                .any(|by| known[by] != Some(false) && self.is_covered(sorted[at], &sorted[by..=by]) && self.is_selected(sorted, by, known))
+        });
+        *known[at].insert(is_selected)
+    }
+
     /// Gives a node a link. A full list loses its longest covered link, or else its longest one; that may be the new one.
     fn link_back(&mut self, node: u32, layer: u8, new: Candidate, log: &mut Log) {
         let ((kind, at), neighbours) = (self.segment.list_of(node, layer), self.segment.neighbours(node, layer));
@@ -118,7 +127,8 @@ impl SegmentWriter {
             }
             all.push(new);
             all.sort_unstable();
-            let lost = all[(1..=slot).rev().find(|at| self.is_covered(all[*at], &all[..*at])).unwrap_or(slot)];
+            let mut known = vec![None; all.len()];
+            let lost = all[(1..=slot).rev().find(|at| !self.is_selected(&all, *at, &mut known)).unwrap_or(slot)];
             let Some(freed) = neighbours.iter().position(|other| *other == lost.node()) else { return };
             slot = freed;
         }

@@ -37,7 +37,8 @@ fn training_sets_never_see_the_future() {
 #[test]
 #[ignore = "nightly"]
 fn langchain_feast_and_a_real_model_work() {
-    let fixtures = PACKAGES.into_iter().filter(|name| ["asyncpg", "confluent", "PyMySQL", "pytest"].iter().any(|own| name.starts_with(own)));
+    let fixtures =
+        PACKAGES.into_iter().filter(|name| ["asyncpg", "confluent", "PyMySQL", "pytest"].iter().any(|own| name.starts_with(own)));
     let home = python("models", &fixtures.chain(CLIENTS).collect::<Vec<_>>());
     for file in ["models/test_clients.py", "models/test_embeddings.py::test_the_retrieval_example_finds_an_edit"] {
         pytest_in("tests", &home, file, &[("REAL_MODEL", Path::new("1"))]);

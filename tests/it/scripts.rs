@@ -15,7 +15,11 @@ fn scripts(extension: &str) -> Vec<PathBuf> {
     let folders =
         entries(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests")).filter(|folder| !EXEMPT.iter().any(|name| folder.ends_with(name)));
     let sources = TYPED.map(|folder| Path::new(env!("CARGO_MANIFEST_DIR")).join(folder));
-    folders.chain(sources).flat_map(|folder| entries(&folder)).filter(|file| file.extension().is_some_and(|found| found == extension)).collect()
+    folders
+        .chain(sources)
+        .flat_map(|folder| entries(&folder))
+        .filter(|file| file.extension().is_some_and(|found| found == extension))
+        .collect()
 }
 
 #[test]

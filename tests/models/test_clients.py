@@ -77,7 +77,7 @@ def with_sqlalchemy(database):
         found = [session.scalars(sa.select(Item.id).order_by(distance([3, 1, 2.5])).limit(2)).all() for distance in distances]
         found += [session.scalars(sa.select(Item.id).filter(distances[0]([3, 1, 2]) < 2).order_by(Item.id)).all(), list(session.scalar(sa.select(avg(Item.embedding))))]
     inspector = sa.inspect(engine)
-    indexes = [(index["name"], index["column_names"], index["dialect_options"].get("postgresql_using")) for index in inspector.get_indexes("items")]
+    indexes = [(index["name"], index["column_names"], index["dialect_options"]) for index in inspector.get_indexes("items")]
     return found, [str(column["type"]) for column in inspector.get_columns("items")], indexes
 
 

@@ -28,7 +28,7 @@ def test_a_training_set_has_the_features_that_queries_saw_at_the_time(cleaned, s
         server.run(f"CREATE MATERIALIZED VIEW {name} AS {query}", f"CREATE MATERIALIZED VIEW {name}_history AS SELECT * FROM history({name})")
         postgres.run(f"CREATE TABLE {name} (account int, value bigint, seen timestamptz, PRIMARY KEY (account, seen))")
     for step in range(12):
-        rows = f"n * {draw.randrange(1, 50)} % {4 * accounts}, n * {draw.randrange(1, 999)} % {accounts}, n * {draw.randrange(1, 999)} % 100"
+        rows = f"n * {draw.randrange(1, 50)} % {4 * accounts}, n * {draw.choice([2, 3, 7, 11, 13])} % {accounts}, n * {draw.randrange(1, 999)} % 100"
         if step > 0:
             server.run(f"INSERT INTO payments SELECT {rows} FROM generate_series(1, {accounts}) n", f"DELETE FROM payments WHERE account % 7 = {step % 7}")
         moments.append(server.rows("SELECT clock_timestamp()")[0][0])

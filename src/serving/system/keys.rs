@@ -13,9 +13,6 @@ use eddyline_types::{ObjectId, Result};
 const FIRST_KEY_OID: i32 = 1_000_000_000;
 /// CHECK constraints and foreign keys have numbers above this.
 const FIRST_RULE_OID: i32 = 1_200_000_000;
-/// Operator classes that an index may name, in PostgreSQL 15's numbers. Any other column has the default class, for which `text_ops` stands.
-const CLASSES: [(&str, i32); 4] =
-    [("text_ops", 3126), ("text_pattern_ops", 4217), ("varchar_pattern_ops", 4218), ("bpchar_pattern_ops", 4219)];
 
 /// An index as clients see it.
 pub(super) struct ShownIndex<'c> {
@@ -81,7 +78,6 @@ pub(super) fn indexes(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
     all_indexes(catalog).try_for_each(|shown| {
         let (table, details, keys, parts) = (shown.table, &shown.index.details, shown.index.keys(), shown.parts());
         let expressions: Vec<String> = parts.iter().filter(|part| part.column().is_none()).map(|part| part.sql(table)).collect();
-        let class = |key: &IndexKey| CLASSES.iter().find(|(name, _)| key.class.as_deref() == Some(name)).unwrap_or(&CLASSES[0]).1;
         let collation = |key: &IndexKey| if key.value.column().is_some_and(|at| table.columns[at].data_type.is_string()) { 100 } else { 0 };
         rows.push(&[
             ("indexrelid", int(shown.oid)),
@@ -97,7 +93,7 @@ pub(super) fn indexes(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
             ("indislive", flag(true)),
             ("indkey", list(parts.iter().map(|part| part.column().map_or(0, |at| number(table, at))))),
             ("indcollation", list(keys.iter().map(collation))),
-            ("indclass", list(keys.iter().map(class))),
+            ("indclass", list(keys.iter().map(super::index_methods::class))),
             ("indoption", list(keys.iter().map(|key| i32::from(key.is_descending) + 2 * i32::from(key.are_nulls_first)))),
             ("indexprs", maybe_text(Some(expressions.join(", ")).filter(|all| !all.is_empty()))),
             ("indpred", maybe_text(details.predicate.as_ref().map(|predicate| format!("({})", predicate.sql)))),

@@ -9,7 +9,8 @@ pub mod capture;
 mod definitions;
 pub mod eddy;
 pub mod functions;
-pub mod information;
+pub mod index_methods;
+mod information;
 mod keys;
 pub mod postgres;
 mod rights;
@@ -143,6 +144,8 @@ impl SystemSchemas {
                         let table = shapes::complete(name, stock.try_into_table_provider().ok()?);
                         match name {
                             "pg_proc" => routines::with_users(origin, table.ok()?, routines::routines).ok(),
+                            "pg_am" => routines::with_users(origin, table.ok()?, index_methods::methods).ok(),
+                            "pg_opclass" => routines::with_users(origin, table.ok()?, index_methods::classes).ok(),
                             "pg_type" => routines::with_users(origin, table.ok()?, types::rows).ok(),
                             _ => table.ok(),
                         }

@@ -1,6 +1,7 @@
 //! `pg_catalog`: the tables that describe user relations, made from our catalog. The rest (types, functions, operators, and what is empty here) comes from
 //! datafusion-pg-catalog. Object ids are stable: they are made from the numbers of the catalog.
 
+use super::index_methods::{self, BTREE};
 use super::rights::{acl, later, members, role_oid, roles};
 use super::table::{LazyTable, Rows, flag, int, maybe_text, text, time};
 use super::{Origin, belongings, keys, shapes};
@@ -192,10 +193,10 @@ pub(crate) fn table(origin: &Origin, name: &str) -> Option<Arc<dyn TableProvider
     })
 }
 
-/// `heap` for what has rows, `btree` for indexes.
+/// `heap` for what has rows, the method of an index.
 fn access_method(relation: &Relation) -> i32 {
     match relation.kind {
-        RelationKind::Index => 403,
+        RelationKind::Index => relation.index.as_ref().map_or(BTREE, |index| index_methods::oid(&index.details.method)),
         _ if relation.has_job() => 2,
         _ => 0,
     }
@@ -213,6 +214,7 @@ fn classes(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
             ("relowner", int(role_oid(catalog, &relation.owner))),
             ("relacl", acl(catalog, &Object::Relation(relation.id))),
             ("relam", int(access_method(relation))),
+            ("reloptions", relation.index.as_ref().map_or(ScalarValue::Null, |index| index_methods::options(&index.details.method))),
             ("reloftype", int(0)),
             ("reltuples", ScalarValue::Float64(Some(-1.0))),
             ("relhasindex", has_indexes(catalog, relation)),
@@ -231,7 +233,7 @@ fn classes(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
                 ("relname", text(key.name)),
                 ("relnamespace", namespace),
                 ("relowner", int(role_oid(catalog, &relation.owner))),
-                ("relam", int(403)),
+                ("relam", int(BTREE)),
                 ("reloftype", int(0)),
                 ("relpersistence", text("p")),
                 ("relkind", text("i")),

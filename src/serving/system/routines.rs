@@ -19,7 +19,7 @@ use std::sync::Arc;
 const SQL: i32 = 14;
 const RECORD: u32 = 2249;
 
-/// `pg_proc` or `pg_type` with the objects of users.
+/// A table of PostgreSQL's own objects with ours and those of users.
 pub(super) fn with_users(
     origin: &Origin,
     stock: Arc<dyn TableProvider>,

@@ -3,7 +3,7 @@
 //! Sums are taken in a fixed number of lanes and without fused multiplication, so every processor gives the same bits. A view relies on
 //! that when it retracts a distance on another machine.
 
-use super::simd_unsafe::accelerated;
+use super::simd_unsafe::block_sum;
 use serde::{Deserialize, Serialize};
 
 /// What an index orders by.
@@ -19,40 +19,53 @@ pub enum Distance {
     L1,
 }
 
-#[inline(always)]
-fn lane_sum(a: &[f32], b: &[f32], term: impl Fn(f32, f32) -> f32) -> f32 {
-    let ((a_blocks, a_rest), (b_blocks, b_rest)) = (a.as_chunks::<32>(), b.as_chunks::<32>());
-    let mut lanes = [0f32; 32];
-    for (a, b) in a_blocks.iter().zip(b_blocks) {
-        for lane in 0..32 {
-            lanes[lane] += term(a[lane], b[lane]);
+/// What is summed over the pairs of components.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Term {
+    Product,
+    SquaredDifference,
+    AbsoluteDifference,
+}
+
+impl Term {
+    #[inline(always)]
+    fn of(self, a: f32, b: f32) -> f32 {
+        match self {
+            Term::Product => a * b,
+            Term::SquaredDifference => (a - b) * (a - b),
+            Term::AbsoluteDifference => (a - b).abs(),
         }
     }
-    let folded: [f32; 8] = std::array::from_fn(|lane| (lanes[lane] + lanes[lane + 8]) + (lanes[lane + 16] + lanes[lane + 24]));
-    a_rest.iter().zip(b_rest).fold(folded.iter().sum(), |sum, (a, b)| sum + term(*a, *b))
+
+    /// Sums blocks lane by lane, then adds the upper half of the lanes to the lower until one is left.
+    pub(super) fn portable_sum(self, a: &[[f32; 32]], b: &[[f32; 32]]) -> f32 {
+        let mut lanes = [0f32; 32];
+        for (a, b) in a.iter().zip(b) {
+            (0..32).for_each(|lane| lanes[lane] += self.of(a[lane], b[lane]));
+        }
+        for half in [16, 8, 4, 2, 1] {
+            (0..half).for_each(|lane| lanes[lane] += lanes[lane + half]);
+        }
+        lanes[0]
+    }
+
+    #[inline(always)]
+    fn sum(self, a: &[f32], b: &[f32]) -> f32 {
+        let ((a_blocks, a_rest), (b_blocks, b_rest)) = (a.as_chunks::<32>(), b.as_chunks::<32>());
+        a_rest.iter().zip(b_rest).fold(block_sum(self, a_blocks, b_blocks), |sum, (a, b)| sum + self.of(*a, *b))
+    }
 }
 
 /// The sum of products.
+#[inline]
 pub fn inner_product(a: &[f32], b: &[f32]) -> f32 {
-    accelerated(
-        #[inline(always)]
-        || lane_sum(a, b, |a, b| a * b),
-    )
+    Term::Product.sum(a, b)
 }
 
 /// The sum of squared differences.
+#[inline]
 pub fn squared_l2(a: &[f32], b: &[f32]) -> f32 {
-    accelerated(
-        #[inline(always)]
-        || lane_sum(a, b, |a, b| (a - b) * (a - b)),
-    )
-}
-
-fn l1(a: &[f32], b: &[f32]) -> f32 {
-    accelerated(
-        #[inline(always)]
-        || lane_sum(a, b, |a, b| (a - b).abs()),
-    )
+    Term::SquaredDifference.sum(a, b)
 }
 
 /// The Euclidean length.
@@ -100,7 +113,25 @@ impl Distance {
         match self {
             Distance::L2 | Distance::Cosine => squared_l2(a, b),
             Distance::InnerProduct => -inner_product(a, b),
-            Distance::L1 => l1(a, b),
+            Distance::L1 => Term::AbsoluteDifference.sum(a, b),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_processor_gives_the_same_bits() {
+        let blocks = |seed: f32| -> Vec<[f32; 32]> {
+            (0..48).map(|block| std::array::from_fn(|at| (seed * (32 * block + at) as f32).tan())).collect()
+        };
+        let (a, b) = (blocks(0.37), blocks(1.91));
+        for term in [Term::Product, Term::SquaredDifference, Term::AbsoluteDifference] {
+            for count in 0..=48 {
+                assert_eq!(block_sum(term, &a[..count], &b[..count]).to_bits(), term.portable_sum(&a[..count], &b[..count]).to_bits());
+            }
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Which column of which relation a column of a result is: RowDescription tells it, and JDBC's metadata and updatable results live by it.
 
 use arrow::datatypes::{Field, Schema, SchemaRef};
-use datafusion::logical_expr::{Expr, JoinType, LogicalPlan};
+use datafusion::logical_expr::{Expr, JoinType, LogicalPlan, TableScan};
 use eddyline_expr::bound::RelationSource;
 use eddyline_protocol::catalog::FIRST_OID;
 use eddyline_protocol::{Catalog, ColumnDef, Relation};
@@ -10,9 +10,17 @@ use std::sync::Arc;
 
 /// The columns of a result with what is known of where they come from.
 pub(super) fn told(output: &SchemaRef, types: &[ColumnDef], plan: &LogicalPlan, catalog: &Catalog) -> SchemaRef {
-    let fields = output.fields().iter().enumerate().map(|(position, field)| match of_column(plan, position, catalog) {
-        Some((relation, column)) => from(Field::clone(field), relation, column),
-        None => Field::clone(field),
+    let fields = output.fields().iter().enumerate().map(|(position, field)| {
+        let field = Field::clone(field);
+        let Some((scan, column)) = of_column(plan, position) else { return field };
+        match scan.source.downcast_ref::<RelationSource>().map(|source| catalog.relations.get(&source.relation)) {
+            Some(Some(relation)) if relation.columns.get(column).is_some_and(|c| !c.hidden) => from(field, relation, column),
+            // asyncpg reads the kind of a type as the bytes of a `"char"`.
+            None if scan.source.schema().field(column).name() == "typtype" => {
+                field.with_metadata(WireColumn { table: 0, column: 0, type_oid: Some(18), modifier: None }.to_metadata())
+            }
+            _ => field,
+        }
     });
     Arc::new(Schema::new(fields.zip(types).map(|(field, value)| with_padding(field, value)).collect::<Vec<_>>()))
 }
@@ -41,25 +49,24 @@ pub(crate) fn from(field: Field, relation: &Relation, column: usize) -> Field {
     field.with_metadata(origin.to_metadata())
 }
 
-fn of_column<'c>(plan: &LogicalPlan, position: usize, catalog: &'c Catalog) -> Option<(&'c Relation, usize)> {
+fn of_column(plan: &LogicalPlan, position: usize) -> Option<(&TableScan, usize)> {
     match plan {
-        LogicalPlan::TableScan(scan) => {
-            let relation = catalog.relations.get(&scan.source.downcast_ref::<RelationSource>()?.relation)?;
-            let column = scan.projection.as_ref().map_or(Some(position), |p| p.get(position).copied())?;
-            relation.columns.get(column).filter(|c| !c.hidden)?;
-            Some((relation, column))
-        }
+        LogicalPlan::TableScan(scan) => Some((scan, scan.projection.as_ref().map_or(Some(position), |p| p.get(position).copied())?)),
         LogicalPlan::Projection(projection) => match projection.expr.get(position)?.clone().unalias() {
-            Expr::Column(column) => of_column(&projection.input, projection.input.schema().maybe_index_of_column(&column)?, catalog),
+            Expr::Column(column) => of_column(&projection.input, projection.input.schema().maybe_index_of_column(&column)?),
             _ => None,
         },
-        LogicalPlan::Filter(filter) => of_column(&filter.input, position, catalog),
-        LogicalPlan::Sort(sort) => of_column(&sort.input, position, catalog),
-        LogicalPlan::Limit(limit) => of_column(&limit.input, position, catalog),
-        LogicalPlan::SubqueryAlias(alias) => of_column(&alias.input, position, catalog),
+        // Some system tables are unions. A union of users' relations has no origin.
+        LogicalPlan::Union(union) => {
+            of_column(union.inputs.last()?, position).filter(|(scan, _)| scan.source.downcast_ref::<RelationSource>().is_none())
+        }
+        LogicalPlan::Filter(filter) => of_column(&filter.input, position),
+        LogicalPlan::Sort(sort) => of_column(&sort.input, position),
+        LogicalPlan::Limit(limit) => of_column(&limit.input, position),
+        LogicalPlan::SubqueryAlias(alias) => of_column(&alias.input, position),
         LogicalPlan::Join(join) if matches!(join.join_type, JoinType::Inner | JoinType::Left | JoinType::Right | JoinType::Full) => {
             let left = join.left.schema().fields().len();
-            if position < left { of_column(&join.left, position, catalog) } else { of_column(&join.right, position - left, catalog) }
+            if position < left { of_column(&join.left, position) } else { of_column(&join.right, position - left) }
         }
         _ => None,
     }

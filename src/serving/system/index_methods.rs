@@ -1,0 +1,55 @@
+//! Index methods and operator classes in `pg_catalog`. ORMs compare them with their models.
+
+use super::postgres::OWNER_OID;
+use super::table::{Rows, int, text};
+use arrow::datatypes::DataType;
+use datafusion::scalar::ScalarValue;
+use eddyline_protocol::Catalog;
+use eddyline_protocol::constraint::{IndexKey, IndexMethod};
+use eddyline_types::Result;
+use eddyline_types::sql_types::PG_VECTOR;
+use eddyline_types::vector::Distance;
+
+pub(super) const BTREE: i32 = 403;
+const GIN: i32 = 2742;
+/// The methods that PostgreSQL does not have itself.
+const METHODS: [(&str, i32); 2] = [("hnsw", 14_010), ("flat", 14_011)];
+/// Operator classes that an index may name, in PostgreSQL 15's numbers. Any other column has the default class, for which `text_ops` stands.
+const CLASSES: [(&str, i32); 4] =
+    [("text_ops", 3126), ("text_pattern_ops", 4217), ("varchar_pattern_ops", 4218), ("bpchar_pattern_ops", 4219)];
+
+fn vector_classes() -> impl Iterator<Item = (&'static str, i32)> {
+    Distance::ALL.map(|distance| distance.names()[2]).into_iter().zip(14_020..)
+}
+
+/// `relam`.
+pub(super) fn oid(method: &IndexMethod) -> i32 {
+    METHODS.into_iter().chain([("gin", GIN)]).find(|(name, _)| *name == method.name()).map_or(BTREE, |(_, oid)| oid)
+}
+
+/// `reloptions`.
+pub(super) fn options(method: &IndexMethod) -> ScalarValue {
+    let IndexMethod::Hnsw { m, ef_construction, .. } = method else { return ScalarValue::Null };
+    ScalarValue::List(ScalarValue::new_list_nullable(
+        &[text(format!("m={m}")), text(format!("ef_construction={ef_construction}"))],
+        &DataType::Utf8,
+    ))
+}
+
+/// An element of `indclass`.
+pub(super) fn class(key: &IndexKey) -> i32 {
+    CLASSES.into_iter().chain(vector_classes()).find(|(name, _)| key.class.as_deref() == Some(name)).unwrap_or(CLASSES[0]).1
+}
+
+/// Our rows of `pg_am`.
+pub(super) fn methods(_: &Catalog, rows: &mut Rows) -> Result<()> {
+    METHODS.into_iter().try_for_each(|(name, oid)| rows.push(&[("oid", int(oid)), ("amname", text(name)), ("amtype", text("i"))]))
+}
+
+/// Our rows of `pg_opclass`.
+pub(super) fn classes(_: &Catalog, rows: &mut Rows) -> Result<()> {
+    vector_classes().try_for_each(|(name, oid)| {
+        let (method, of) = (("opcmethod", int(METHODS[0].1)), ("opcintype", int(PG_VECTOR.oid as i32)));
+        rows.push(&[("oid", int(oid)), ("opcname", text(name)), ("opcnamespace", int(11)), ("opcowner", int(OWNER_OID)), method, of])
+    })
+}
