@@ -7,15 +7,15 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import numpy as np
 import onnxruntime
 from huggingface_hub import hf_hub_download
-from tokenizers import Tokenizer
+from tokenizers import Padding, Tokenizer, Truncation
 
 # The ONNX export of the model, which needs no PyTorch.
 REPOSITORY = "Xenova/all-MiniLM-L6-v2"
 MAX_TOKENS = 256
 
-tokenizer = Tokenizer.from_file(hf_hub_download(REPOSITORY, "tokenizer.json"))
-tokenizer.enable_truncation(MAX_TOKENS)
-tokenizer.enable_padding()
+settings = Tokenizer.from_file(hf_hub_download(REPOSITORY, "tokenizer.json"))
+settings.truncation, settings.padding = Truncation(MAX_TOKENS), Padding()
+tokenizer = settings.compile()
 model = onnxruntime.InferenceSession(hf_hub_download(REPOSITORY, "onnx/model.onnx"))
 
 

@@ -153,6 +153,7 @@ fn samples(of: Type) -> &'static [&'static str] {
         ],
         Type::List(Type::Text) => &["array['a', 'b']", "'{}'::text[]", "array['b', NULL, 'c']", "array['0', '-1']", "array['a']"],
         Type::List(_) => &["array[1, 2]", "array[3]", "'{}'::int[]"],
+        Type::Vector => unreachable!("tests/models compares vectors with pgvector"),
         Type::AnyArray => &["array[1, 2, 3]", "array[2, NULL]", "'{}'::int[]", "array[3, 3]"],
         Type::AnyElement => &["1", "2", "3", "NULL::int"],
         Type::AnyNonArray => &["1", "true", "1.5", "date '2024-02-29'"],
