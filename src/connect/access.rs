@@ -1,13 +1,21 @@
 //! What sources and sinks may reach of the machine that the server runs on: its files, and object stores in its name.
 
 use crate::file::Place;
-use eddyline_objects::url_options;
+use crate::grants::Owner;
+use eddyline_objects::{check_store_host, url_options};
 use eddyline_protocol::ConnectorSpec;
+use eddyline_protocol::connector::options::{self, OptionType};
 use eddyline_types::{Error, Result, SqlState};
 use std::path::{Component, Path, PathBuf};
 
 /// Folders of the system, which nobody reads unless the server was told so.
 const SYSTEM: &[&str] = &["/boot", "/dev", "/etc", "/proc", "/run", "/sys", "/var/log", "/var/run"];
+
+/// The system's public certificate authorities, which any connector may trust.
+const TRUST_STORES: &[&str] = &["/etc/ssl/certs", "/etc/ssl/cert.pem", "/etc/pki/tls/certs", "/etc/pki/ca-trust/extracted"];
+
+/// The size limit of what is read whole: a schema with its imports, a key or certificate, a registry's reply, a manifest.
+pub(crate) const MAX_WHOLE_BYTES: u64 = 16 << 20;
 
 /// What the server's settings allow.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -21,12 +29,39 @@ pub struct Access {
 }
 
 impl Access {
-    /// Refuses a source or sink whose path leads where it must not. The secrets that it names are known by now.
-    pub fn check(&self, spec: &ConnectorSpec, is_superuser: bool) -> Result<()> {
+    /// Refuses a connector that names a file or store which its owner must not reach. `revealed` is `declared` with the values of its secrets.
+    pub fn authorize(&self, declared: &ConnectorSpec, revealed: &ConnectorSpec, owner: Owner<'_>) -> Result<()> {
+        if !owner.is_superuser() {
+            check_own_key(revealed)?;
+        }
+        self.check(revealed, owner.is_superuser())?;
+        for (option, path) in named_files(revealed) {
+            let is_authority = options::find(option).is_some_and(|declared| declared.routing != options::Routing::None);
+            if is_authority && is_trust_store(&path) {
+                continue;
+            }
+            if !owner.is_superuser() && !owner.borrows_file(declared, option) {
+                return Err(refused(&format!("permission denied to read the file of option \"{option}\" with the server's own access"))
+                    .with_hint("Only superusers may, or a connection that a superuser owns."));
+            }
+            self.check_whole_file(&path)?;
+        }
+        // A schema may import further files.
+        match (revealed.encode.as_str(), revealed.encode_options.get("schema.location")) {
+            ("protobuf", Some(location)) => {
+                crate::messages::read_schema("PROTOBUF", location, &|path| self.check_whole_file(path)).map(drop)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Refuses a source or sink whose path leads where it must not.
+    fn check(&self, spec: &ConnectorSpec, is_superuser: bool) -> Result<()> {
         let Some(place) = crate::connectors::place(spec)? else { return Ok(()) };
         if place.store_url.starts_with("fs:") {
             return self.check_files(&place);
         }
+        check_store_host(&place.store_url)?;
         let options = url_options(&place.store_url)?;
         let option = |name: &str| options.get(name).filter(|value| !value.is_empty());
         if place.store_url.starts_with("s3:") && !brings_own_key(&place)? && !self.cloud_identity {
@@ -39,6 +74,7 @@ impl Access {
         };
         match option("endpoint") {
             Some(endpoint) if !is_superuser && !is_known(endpoint) => {
+                let endpoint = options::redacted("s3.endpoint_url", endpoint);
                 Err(refused(&format!("the object store {endpoint} is not among those that users may read"))
                     .with_hint("Superusers may read it, and everybody if the server's --store-endpoints names it."))
             }
@@ -47,9 +83,36 @@ impl Access {
     }
 
     fn check_files(&self, place: &Place) -> Result<()> {
-        let folder = resolved(&Path::new("/").join(&place.pattern.folder));
-        let file = place.pattern.exact.as_ref().map(|name| resolved(&Path::new("/").join(name)));
-        let reached = file.as_deref().unwrap_or(&folder);
+        let pattern = &place.pattern;
+        let reached = resolved(&Path::new("/").join(pattern.exact.as_ref().unwrap_or(&pattern.folder)));
+        self.check_resolved(&reached)?;
+        if !self.file_roots.is_empty() {
+            return Ok(());
+        }
+        if let Some(system) = SYSTEM.iter().find(|system| pattern.recursive && Path::new(system).starts_with(&reached)) {
+            return Err(of_system(system));
+        }
+        if pattern.exact.is_none() && pattern.names_hidden() { Err(hidden()) } else { Ok(()) }
+    }
+
+    /// Refuses a file or folder that is not allowed, or a link to one.
+    pub(crate) fn check_file(&self, path: &Path) -> Result<()> {
+        self.check_resolved(&resolved(&std::path::absolute(path).unwrap_or_else(|_| path.to_owned())))
+    }
+
+    /// The same for a file that is read whole. That it is missing is said by who reads it.
+    fn check_whole_file(&self, path: &Path) -> Result<()> {
+        self.check_file(path)?;
+        match std::fs::metadata(path) {
+            Ok(file) if !file.is_file() && !file.is_dir() => {
+                Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("{} is not a regular file", path.display())))
+            }
+            Ok(file) if file.len() > MAX_WHOLE_BYTES => Err(too_large(format_args!("file {}", path.display()))),
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+
+    fn check_resolved(&self, reached: &Path) -> Result<()> {
         if !self.file_roots.is_empty() {
             if self.file_roots.iter().any(|root| reached.starts_with(resolved(root))) {
                 return Ok(());
@@ -57,24 +120,49 @@ impl Access {
             return Err(refused(&format!("{} is in none of the folders that sources may read", reached.display()))
                 .with_hint("The server's --file-roots names them."));
         }
-        let hint = "Start the server with --file-roots and the folders that sources may read.";
-        let is_met = |system: &&&str| reached.starts_with(system) || (place.pattern.recursive && Path::new(system).starts_with(&folder));
-        if let Some(system) = SYSTEM.iter().find(is_met) {
-            return Err(refused(&format!("sources may not read files of the system, such as those in {system}")).with_hint(hint));
+        if let Some(system) = SYSTEM.iter().find(|system| reached.starts_with(system)) {
+            return Err(of_system(system));
         }
-        let names_hidden =
-            |path: &Path| path.components().any(|c| matches!(c, Component::Normal(n) if n.as_encoded_bytes().starts_with(b".")));
-        let temporary = resolved(&std::env::temp_dir());
-        let seen = reached.strip_prefix(&temporary).map_or(reached, |_| Path::new(""));
-        if names_hidden(seen) || (place.pattern.exact.is_none() && place.pattern.names_hidden()) {
-            return Err(refused("sources may not read hidden files").with_hint(hint));
-        }
-        Ok(())
+        let is_hidden = reached.components().any(|c| matches!(c, Component::Normal(n) if n.as_encoded_bytes().starts_with(b".")));
+        if is_hidden && !reached.starts_with(resolved(&std::env::temp_dir())) { Err(hidden()) } else { Ok(()) }
     }
 }
 
+const ROOTS_HINT: &str = "Start the server with --file-roots and the folders that sources may read.";
+
+fn of_system(folder: &str) -> Error {
+    refused(&format!("sources may not read files of the system, such as those in {folder}")).with_hint(ROOTS_HINT)
+}
+
+fn hidden() -> Error {
+    refused("sources may not read hidden files").with_hint(ROOTS_HINT)
+}
+
+/// The error for what exceeds [`MAX_WHOLE_BYTES`].
+pub(crate) fn too_large(what: impl std::fmt::Display) -> Error {
+    Error::user(SqlState::OUT_OF_MEMORY, format!("{what} is larger than {} MiB", MAX_WHOLE_BYTES >> 20))
+}
+
+/// Whether a path is in one of the system's stores of authorities, or is librdkafka's word for them.
+fn is_trust_store(path: &Path) -> bool {
+    let is_plain = path.components().all(|part| part != Component::ParentDir);
+    path == Path::new("probe") || is_plain && TRUST_STORES.iter().any(|store| path.starts_with(store))
+}
+
+/// The files that options name, by option. A certificate may be given as text instead.
+fn named_files(spec: &ConnectorSpec) -> Vec<(&str, PathBuf)> {
+    let is_file = |name: &str| options::find(name).is_some_and(|option| option.value == OptionType::File);
+    let given = spec.options.iter().chain(&spec.encode_options).filter(|(name, _)| is_file(name));
+    let mut files: Vec<(&str, String)> = given.map(|(name, path)| (name.as_str(), path.clone())).collect();
+    files.extend(crate::database::sink::jdbc_root_certificates(spec).map(|path| ("jdbc.url", path)));
+    files.retain(|(name, path)| !path.is_empty() && !(matches!(*name, "ssl.root.cert" | "jdbc.url") && path.contains("-----BEGIN")));
+    let path_of =
+        |name: &str, path: &str| PathBuf::from(path.strip_prefix("file://").filter(|_| name == "schema.location").unwrap_or(path));
+    files.into_iter().map(|(name, path)| (name, path_of(name, &path))).collect()
+}
+
 /// Files of the server's machine, and buckets that its own identity opens, are for superusers: others bring their own key.
-pub fn check_own_key(spec: &ConnectorSpec) -> Result<()> {
+fn check_own_key(spec: &ConnectorSpec) -> Result<()> {
     match crate::connectors::place(spec)? {
         Some(place) if !brings_own_key(&place)? => {
             Err(refused("permission denied to read or write files with the server's own access").with_hint("Only superusers may."))
@@ -90,7 +178,7 @@ fn brings_own_key(place: &Place) -> Result<bool> {
     Ok(place.store_url.starts_with("s3:") && (has("access_key_id") && has("secret_access_key") || is_anonymous))
 }
 
-fn refused(message: &str) -> Error {
+pub(crate) fn refused(message: &str) -> Error {
     Error::user(SqlState::INSUFFICIENT_PRIVILEGE, message)
 }
 

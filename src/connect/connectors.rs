@@ -1,5 +1,6 @@
 //! The registry of connectors, and all that is done by a connector's name.
 
+use crate::access::Access;
 use crate::common::{self, PausedReader, StrictReader, ThrottledReader};
 use crate::database::{capture, sink as database_sink};
 use crate::file::Place;
@@ -20,7 +21,7 @@ type Validate = fn(&ConnectorSpec) -> Result<()>;
 /// Asks the other side whether it is there. Takes a few seconds at most.
 type Reach = fn(ConnectorSpec) -> BoxFuture<'static, Result<()>>;
 /// Rows of the error records that can be decoded now, and the errors of the others.
-type Replay = for<'a> fn(&'a ConnectorSpec, &'a Defaults, &'a [Undecoded]) -> BoxFuture<'a, Result<(RecordBatch, Vec<Error>)>>;
+type Replay = for<'a> fn(&'a ConnectorSpec, &'a Defaults, &'a [Undecoded], &'a Access) -> BoxFuture<'a, Result<(RecordBatch, Vec<Error>)>>;
 
 /// One entry of the registry.
 struct Connector {
@@ -56,7 +57,7 @@ const SOURCE: SourceConnector = SourceConnector {
     validate: |_| Ok(()),
     reach: None,
     open: None,
-    replay: |spec, defaults, records| Box::pin(messages::replay(spec, defaults, records)),
+    replay: |spec, defaults, records, _| Box::pin(messages::replay(spec, defaults, records)),
     gives_rows_at_once: false,
 };
 
@@ -74,7 +75,7 @@ const FILE_SINK: Connector = Connector {
 };
 
 const CAPTURE_SOURCE: SourceConnector = SourceConnector {
-    replay: |_, _, _| {
+    replay: |_, _, _, _| {
         let error = Error::unsupported("REPLAY ERRORS is not supported for change data capture: later changes may have followed");
         Box::pin(std::future::ready(Err(error.with_hint("Use ALTER TABLE ... RESNAPSHOT."))))
     },
@@ -117,7 +118,7 @@ static CONNECTORS: [Connector; 18] = [
         source: Some(SourceConnector {
             validate: |spec| file::FileSpec::parse(spec).map(drop),
             open: Some(|spec, at| Ok(Box::new(file::FileReader::new(spec, at)?))),
-            replay: |spec, defaults, records| Box::pin(file::replay(spec, defaults, records)),
+            replay: |spec, defaults, records, access| Box::pin(file::replay(spec, defaults, records, access)),
             ..SOURCE
         }),
         ..FILE_SINK
@@ -266,8 +267,13 @@ pub fn open(spec: &ConnectorSpec, start: ReaderStart) -> Result<Box<dyn SourceRe
 }
 
 /// Error records that are rows of these columns now, and why the others are none.
-pub async fn decode_again(spec: &ConnectorSpec, defaults: &Defaults, records: &[Undecoded]) -> Result<(RecordBatch, Vec<Error>)> {
-    (source(spec)?.replay)(&common::of_source(spec)?.own, defaults, records).await
+pub async fn decode_again(
+    spec: &ConnectorSpec,
+    defaults: &Defaults,
+    records: &[Undecoded],
+    access: &Access,
+) -> Result<(RecordBatch, Vec<Error>)> {
+    (source(spec)?.replay)(&common::of_source(spec)?.own, defaults, records, access).await
 }
 
 /// Whether whoever creates a view over the source expects rows right away.

@@ -10,6 +10,7 @@ use eddyline_env::clock;
 use eddyline_formats::decoder::Format;
 use eddyline_formats::message::{MessageEncoder, RowEncoder};
 use eddyline_protocol::ConnectorSpec;
+use eddyline_protocol::connector::options::redacted;
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
 use reqwest::redirect::Policy;
 use ring::hmac;
@@ -108,8 +109,8 @@ impl HttpWriter {
             request = request.header("webhook-signature", tags.join(" "));
         }
         request = request.header("webhook-timestamp", seconds).header("idempotency-key", &id).header("webhook-id", id);
-        let failed =
-            |why: String| Error::new(ErrorKind::Unavailable, SqlState("08001"), format!("{} takes no request: {why}", self.spec.url));
+        let url = redacted("url", &self.spec.url);
+        let failed = |why: String| Error::new(ErrorKind::Unavailable, SqlState("08001"), format!("{url} takes no request: {why}"));
         let answer = request.body(body).send().await.map_err(|e| failed(crate::schema_registry::root_cause(&e.without_url())))?;
         let error = failed(format!("it answers {}", answer.status()));
         let pause = answer.headers().get("retry-after").and_then(|value| retry_after(value.to_str().ok()?, clock::unix_millis()));

@@ -4,7 +4,7 @@
 //! who stores both in one epoch reads each row exactly once.
 //!
 //! Reading order: this file (the contract of sources), `sink` (that of sinks), `connectors` and `encodings` (the registries), `options`
-//! (reading `WITH`), [`access`] (what paths may name), then any connector: [`datagen`], [`nexmark`], [`preload`], `file`, [`kafka`], `http`,
+//! (reading `WITH`), [`access`] (what paths may name), `grants` (whose secrets and connections may be used), then any connector: [`datagen`], [`nexmark`], [`preload`], `file`, [`kafka`], `http`,
 //! `webhook`, `database`, `redis`. `embeddings` asks a model.
 
 pub mod access;
@@ -15,7 +15,9 @@ pub mod datagen;
 mod embeddings;
 mod encodings;
 mod file;
+mod grants;
 mod http;
+mod ignored;
 pub mod kafka;
 mod messages;
 pub mod nexmark;
@@ -30,6 +32,7 @@ mod secrets;
 mod shared;
 mod sink;
 mod sink_format;
+mod waiting;
 mod webhook;
 
 pub use common::{OnError, needs_reach, throttled};
@@ -40,11 +43,14 @@ pub use database::capture;
 pub use eddyline_formats::Defaults;
 pub use eddyline_formats::convert::DefaultValues;
 pub use embeddings::{Answer, Endpoint};
+pub use grants::Owner;
+pub use ignored::ignored_options;
 pub use messages::Undecoded;
 pub use redact::Redactor;
 pub use schema_registry::registered_columns;
 pub use secrets::Vault;
 pub use sink::{Batching, Changes, SinkOpening, SinkWriter, Written};
+pub use waiting::open_when_allowed;
 pub use webhook::{is_signed_webhook, webhook_rows};
 
 use arrow::array::RecordBatch;
@@ -76,12 +82,14 @@ pub struct ReaderStart {
     pub defaults: Defaults,
     /// For change data capture.
     pub capture: Option<capture::CaptureContext>,
+    /// The files that it may read.
+    pub access: access::Access,
 }
 
 impl ReaderStart {
     /// Without defaults.
     pub fn new(index: u32, count: u32, offsets: Offsets) -> Self {
-        ReaderStart { index, count, offsets, defaults: Defaults::new(), capture: None }
+        ReaderStart { index, count, offsets, defaults: Defaults::new(), capture: None, access: access::Access::default() }
     }
 }
 

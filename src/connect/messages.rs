@@ -1,6 +1,7 @@
 //! FORMAT and ENCODE of connectors that read messages.
 
 use crate::Defaults;
+use crate::access::{MAX_WHOLE_BYTES, too_large};
 use crate::encodings::{self, SchemaOrigin};
 use crate::options::Options;
 use arrow::array::{BooleanArray, RecordBatch};
@@ -9,6 +10,7 @@ use eddyline_formats::{Columns, SchemaSource};
 use eddyline_protocol::ConnectorSpec;
 use eddyline_protocol::connector::action;
 use eddyline_types::{Error, Result, SqlState};
+use std::io::Read;
 use std::path::Path;
 
 /// Files that one `.proto` file may import, directly or not.
@@ -58,37 +60,44 @@ impl MessageFormat {
 }
 
 impl SchemaOrigin {
-    /// The schema of `schema.location`, with the files that it imports from its folder.
+    /// The schema of `schema.location`. Its files were authorized with the connector.
     pub(crate) fn read_location(&self) -> Result<Option<SchemaSource>> {
-        let (Some(kind), Some(location)) = (self.kind, &self.location) else { return Ok(None) };
-        let path = Path::new(location.strip_prefix("file://").unwrap_or(location));
-        let read = |path: &Path| {
-            std::fs::read(path).map_err(|e| Error::user(SqlState::IO_ERROR, format!("the schema {} cannot be read: {e}", path.display())))
-        };
-        let mut source = SchemaSource::new(kind, read(path)?);
-        // Errors quote the text, and anybody may name a file: only one that is called a schema is parsed as text.
-        let is_named = |path: &Path, extension: &str| path.extension().is_some_and(|own| own == extension);
-        let is_descriptor = kind == "PROTOBUF" && eddyline_formats::protobuf::is_descriptor(&source.bytes);
-        if !is_descriptor && !is_named(path, if kind == "AVRO" { "avsc" } else { "proto" }) {
-            return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("{location} is no schema file"))
-                .with_hint("Name an .avsc file, a .proto file, or a descriptor from protoc --include_imports --descriptor_set_out."));
-        }
-        let mut wanted =
-            if kind == "PROTOBUF" && !is_descriptor { eddyline_formats::protobuf::imports(&source.bytes)? } else { Vec::new() };
-        while let Some(name) = wanted.pop() {
-            if source.references.len() < MAX_IMPORTS
-                && is_named(Path::new(&name), "proto")
-                && source.references.iter().all(|(n, _)| *n != name)
-            {
-                // An import is relative to the root of the schemas, which is this file's folder or one above it.
-                let found = path.ancestors().skip(1).map(|folder| folder.join(&name)).find(|file| file.is_file());
-                let text = read(&found.unwrap_or_else(|| path.with_file_name(&name)))?;
-                wanted.extend(eddyline_formats::protobuf::imports(&text)?);
-                source.references.push((name, text));
-            }
-        }
-        Ok(Some(source))
+        self.kind.zip(self.location.as_ref()).map(|(kind, location)| read_schema(kind, location, &|_| Ok(()))).transpose()
     }
+}
+
+/// A schema file, with the files that it imports. `allow` is asked before each is read.
+pub(crate) fn read_schema(kind: &str, location: &str, allow: &dyn Fn(&Path) -> Result<()>) -> Result<SchemaSource> {
+    let path = Path::new(location.strip_prefix("file://").unwrap_or(location));
+    let mut room = MAX_WHOLE_BYTES;
+    let mut read = |path: &Path| {
+        allow(path)?;
+        let mut bytes = Vec::new();
+        let done = std::fs::File::open(path).and_then(|file| file.take(room + 1).read_to_end(&mut bytes));
+        done.map_err(|e| Error::user(SqlState::IO_ERROR, format!("the schema {} cannot be read: {e}", path.display())))?;
+        room = room.checked_sub(bytes.len() as u64).ok_or_else(|| too_large(format_args!("the schema {location}")))?;
+        Ok::<_, Error>(bytes)
+    };
+    let mut source = SchemaSource::new(kind, read(path)?);
+    // Errors quote the text: only a file that is called a schema is parsed as text.
+    let is_named = |path: &Path, extension: &str| path.extension().is_some_and(|own| own == extension);
+    let is_descriptor = kind == "PROTOBUF" && eddyline_formats::protobuf::is_descriptor(&source.bytes);
+    if !is_descriptor && !is_named(path, if kind == "AVRO" { "avsc" } else { "proto" }) {
+        return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("{location} is no schema file"))
+            .with_hint("Name an .avsc file, a .proto file, or a descriptor from protoc --include_imports --descriptor_set_out."));
+    }
+    let mut wanted = if kind == "PROTOBUF" && !is_descriptor { eddyline_formats::protobuf::imports(&source.bytes)? } else { Vec::new() };
+    while let Some(name) = wanted.pop() {
+        if source.references.len() < MAX_IMPORTS && is_named(Path::new(&name), "proto") && source.references.iter().all(|(n, _)| *n != name)
+        {
+            // An import is relative to the root of the schemas, which is this file's folder or one above it.
+            let found = path.ancestors().skip(1).map(|folder| folder.join(&name)).find(|file| file.is_file());
+            let text = read(&found.unwrap_or_else(|| path.with_file_name(&name)))?;
+            wanted.extend(eddyline_formats::protobuf::imports(&text)?);
+            source.references.push((name, text));
+        }
+    }
+    Ok(source)
 }
 
 /// What an error record has of a message or of a record of a file.

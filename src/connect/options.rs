@@ -1,5 +1,6 @@
 //! Reading the options of `WITH (...)` and `ENCODE x (...)`: each is asked for once, what nobody asked for is an error.
 
+use eddyline_protocol::connector::options::{find, redacted};
 use eddyline_types::{Error, Result, SqlState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
@@ -11,8 +12,9 @@ pub(crate) struct Options<'a> {
     known: BTreeSet<String>,
 }
 
-/// An error about an option's value.
+/// An error about an option's value, without the credentials in it.
 pub(crate) fn invalid(name: &str, value: &str, wanted: &str) -> Error {
+    let value = redacted(name, value);
     Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("invalid value for option \"{name}\": \"{value}\""))
         .with_hint(format!("Use {wanted}."))
 }
@@ -25,6 +27,7 @@ impl<'a> Options<'a> {
 
     /// The text of an option.
     pub(crate) fn text(&mut self, name: &str) -> Option<&'a str> {
+        debug_assert!(find(name).is_some(), "option {name} is not declared");
         self.known.insert(name.to_owned());
         self.values.get(name).map(String::as_str)
     }
@@ -88,9 +91,15 @@ impl<'a> Options<'a> {
         }
     }
 
+    /// The options that nobody asked for.
+    pub(crate) fn unknown(&self) -> impl Iterator<Item = &'a str> {
+        self.values.keys().map(String::as_str).filter(|name| !self.known.contains(*name))
+    }
+
     /// Refuses options that nobody asked for.
     pub(crate) fn finish(self, of: &str) -> Result<()> {
-        match self.values.keys().find(|name| !self.known.contains(*name)) {
+        let first = self.unknown().next();
+        match first {
             None => Ok(()),
             Some(name) => {
                 let known: Vec<&str> = self.known.iter().map(String::as_str).filter(|n| *n != "connector").collect();

@@ -1,9 +1,10 @@
-//! Keeps the values of secrets out of a connector's errors, which reach clients, the catalog and the log.
+//! Keeps secrets and other credentials out of a connector's errors, which reach clients, the catalog and the log.
 
 use crate::{Batching, Changes, SinkWriter, SourceBatch, SourceReader, Written};
 use async_trait::async_trait;
 use eddyline_protocol::ConnectorSpec;
 use eddyline_protocol::catalog::secret_name;
+use eddyline_protocol::connector::options::{REDACTED, credentials, redacted};
 use eddyline_types::{Error, Result};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -13,6 +14,19 @@ use std::sync::{Mutex, PoisonError};
 /// The secrets of all connectors of this process, for log lines from client libraries.
 static IN_USE: Mutex<Redactor> = Mutex::new(Redactor { values: BTreeSet::new() });
 
+/// A shorter inline credential is not looked for in what other systems say: it would be found in ordinary words. Our own messages have none.
+const SHORTEST_ECHO: usize = 6;
+
+/// The forms in which another system may repeat a credential: as given, percent-decoded, or without a scheme such as `Bearer`.
+fn echoes(credential: &str) -> Vec<String> {
+    let decoded = crate::redis::percent_decoded(credential);
+    let mut forms = vec![credential.trim().to_owned(), credential.split_whitespace().last().unwrap_or_default().to_owned()];
+    forms.extend(credentials("url", &decoded).into_iter().map(|range| decoded[range].to_owned()));
+    forms.push(decoded);
+    forms.retain(|form| form.len() >= SHORTEST_ECHO);
+    forms
+}
+
 /// Replaces the values of secrets in messages.
 #[derive(Clone)]
 pub struct Redactor {
@@ -21,19 +35,25 @@ pub struct Redactor {
 }
 
 impl Redactor {
-    /// For the secrets that `declared` names, whose values are in `revealed`.
+    /// For the secrets that `declared` names, whose values are in `revealed`, and for the credentials in all options.
     pub fn new(declared: &ConnectorSpec, revealed: &ConnectorSpec) -> Self {
-        let options = declared.options.values().zip(revealed.options.values());
-        let options = options.chain(declared.encode_options.values().zip(revealed.encode_options.values()));
-        // Connectors strip the trailing slash of a URL.
-        let values = options.filter(|(declared, _)| secret_name(declared).is_some()).map(|(_, value)| value.trim().trim_end_matches('/'));
-        let values: BTreeSet<_> = values.filter(|value| !value.is_empty()).map(|value| (Reverse(value.len()), value.to_owned())).collect();
+        let given = declared.options.values().zip(&revealed.options);
+        let mut values = Vec::new();
+        for (declared, (name, value)) in given.chain(declared.encode_options.values().zip(&revealed.encode_options)) {
+            if secret_name(declared).is_some() {
+                // Connectors strip the trailing slash of a URL, and show it without its password.
+                let forms = [value.as_str(), &redacted(name, value)].map(|form| form.trim().trim_end_matches('/').to_owned());
+                values.extend(forms.into_iter().filter(|form| !form.is_empty()));
+            }
+            values.extend(credentials(name, value).into_iter().flat_map(|range| echoes(&value[range])));
+        }
+        let values: BTreeSet<_> = values.into_iter().map(|value| (Reverse(value.len()), value)).collect();
         IN_USE.lock().unwrap_or_else(PoisonError::into_inner).values.extend(values.iter().cloned());
         Redactor { values }
     }
 
     pub(crate) fn text(&self, text: &str) -> String {
-        self.values.iter().fold(text.to_owned(), |text, (_, value)| text.replace(value, "***"))
+        self.values.iter().fold(text.to_owned(), |text, (_, value)| text.replace(value, REDACTED))
     }
 
     /// The result, with no secret in its error.

@@ -1,10 +1,12 @@
 //! Schema registries that speak Confluent's HTTP protocol.
 
+use crate::access::{MAX_WHOLE_BYTES, too_large};
 use crate::options::{Options, invalid};
 use eddyline_formats::SchemaSource;
 use eddyline_formats::avro::AvroSchema;
 use eddyline_formats::protobuf::ProtobufSchema;
 use eddyline_protocol::ConnectorSpec;
+use eddyline_protocol::connector::options::redacted;
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -47,7 +49,8 @@ impl SchemaRegistry {
     }
 
     fn unavailable(&self, why: impl std::fmt::Display) -> Error {
-        Error::new(ErrorKind::Unavailable, SqlState("08001"), format!("the schema registry {} cannot be reached: {why}", self.url))
+        let url = redacted("schema.registry", &self.url);
+        Error::new(ErrorKind::Unavailable, SqlState("08001"), format!("the schema registry {url} cannot be reached: {why}"))
     }
 
     /// A GET, or with a body a POST. `None`: 404.
@@ -64,9 +67,17 @@ impl SchemaRegistry {
         if let Some((user, password)) = &self.user {
             request = request.basic_auth(user, password.as_ref());
         }
-        let answer = request.send().await.map_err(|e| self.unavailable(root_cause(&e)))?;
+        let lost = |error: reqwest::Error| self.unavailable(root_cause(&error.without_url()));
+        let mut answer = request.send().await.map_err(lost)?;
         let status = answer.status();
-        let found: Value = serde_json::from_slice(&answer.bytes().await.map_err(|e| self.unavailable(e))?).unwrap_or_default();
+        let mut bytes = Vec::new();
+        while let Some(piece) = answer.chunk().await.map_err(lost)? {
+            bytes.extend_from_slice(&piece);
+            if bytes.len() as u64 > MAX_WHOLE_BYTES {
+                return Err(too_large("a reply of the schema registry"));
+            }
+        }
+        let found: Value = serde_json::from_slice(&bytes).unwrap_or_default();
         let why = found["message"].as_str().unwrap_or(status.canonical_reason().unwrap_or("an error"));
         match status.as_u16() {
             404 => Ok(None),
@@ -112,6 +123,7 @@ impl SchemaRegistry {
         let mut source = SchemaSource::new(found["schemaType"].as_str().unwrap_or(unnamed), bytes);
         // Those that are being resolved, each with the references that it has left.
         let (mut open, mut seen) = (vec![(None, references(found))], Vec::new());
+        let mut total = 0;
         while let Some((own, left)) = open.last_mut().filter(|_| source.kind != "JSON") {
             let Some(reference) = left.pop() else {
                 source.references.extend(own.take());
@@ -128,6 +140,10 @@ impl SchemaRegistry {
             let Some(found) = self.request(&["subjects", subject, "versions", &version], None).await? else {
                 return Ok(Err(missing(format_args!("version {version} of subject \"{subject}\", which a schema refers to"))));
             };
+            total += found.to_string().len() as u64;
+            if total > MAX_WHOLE_BYTES {
+                return Err(too_large("a schema with its references"));
+            }
             open.push((Some((name.to_owned(), text(&found)?)), references(&found)));
         }
         Ok(Ok(source))

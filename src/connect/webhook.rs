@@ -7,11 +7,13 @@ use crate::options::{Options, invalid};
 use arrow::array::RecordBatch;
 use eddyline_env::clock;
 use eddyline_formats::convert::Binding;
-use eddyline_formats::json::{self, JsonOptions, JsonReader};
+use eddyline_formats::json::{self, JsonOptions, JsonReader, JsonRecord};
 use eddyline_formats::{Columns, Datum, Defaults, base64, hexadecimal};
 use eddyline_protocol::ConnectorSpec;
+use eddyline_types::sql_types::JSONB;
 use eddyline_types::{Error, Result, SqlState};
 use ring::hmac;
+use std::collections::BTreeSet;
 
 /// Age after which a signed request may have been recorded by somebody else.
 const OLDEST_SECONDS: u64 = 300;
@@ -159,19 +161,44 @@ pub fn webhook_rows<'h>(
     let is_form = !is_json && header("content-type").is_some_and(|kind| kind.starts_with("application/x-www-form-urlencoded"));
     let form = is_form.then(|| form_as_json(body));
     let (mut reader, names) = (JsonReader::new(webhook.json), Columns::new(&spec.columns, defaults).names().to_vec());
-    let records = json::elements(form.as_deref().map_or_else(|| json::text(body), Ok)?)?;
-    let records = records.into_iter().filter_map(|text| reader.open(text.as_bytes(), &names).transpose()).collect::<Result<Vec<_>>>()?;
-    let keys: Vec<String> =
-        records.iter().flat_map(|record| record.keys()).collect::<std::collections::BTreeSet<_>>().into_iter().collect();
-    let binding = Binding::new(&keys, &[], &names);
-    let is_wanted =
-        |at: &usize| spec.columns[*at].default.is_none() || binding.source_of(*at).is_some() || binding.matched() == 0 && *at == 0;
+    let text = form.as_deref().map_or_else(|| json::text(body), Ok)?;
+    let body_column = body_column(spec);
+    // Each element with its record, and whether that lacks a field for the column of the body.
+    let mut records = Vec::new();
+    let mut keys = BTreeSet::new();
+    for element in json::elements(text)? {
+        let record = reader.open(element.as_bytes(), &names)?;
+        let own = record.as_ref().map(JsonRecord::keys).unwrap_or_default();
+        let is_body = body_column.is_some_and(|at| Binding::new(&own, &[], &names).source_of(at).is_none());
+        keys.extend(own);
+        if record.is_some() || is_body {
+            records.push((element, record.filter(|_| !is_body || element.trim_start().starts_with('{')), is_body));
+        }
+    }
+    let binding = Binding::new(&Vec::from_iter(keys), &[], &names);
+    if body_column.is_some() && binding.matched() == 0 && !records.is_empty() {
+        records = vec![(text, None, true)];
+    }
+    let is_only = |at: usize| binding.matched() == 0 && body_column.is_none() && at == 0;
+    let is_wanted = |at: &usize| spec.columns[*at].default.is_none() || binding.source_of(*at).is_some() || is_only(*at);
     let wanted: Vec<_> = (0..names.len()).filter(is_wanted).map(|at| spec.columns[at].clone()).collect();
+    let body_column = body_column.map(|column| (0..column).filter(is_wanted).count());
     let mut columns = Columns::new(&wanted, defaults);
-    for (at, record) in records.iter().enumerate() {
-        columns.append(|row| record.fill(row)).map_err(|(error, _)| error.context(format_args!("row {}", at + 1)))?;
+    for (at, (element, record, is_body)) in records.iter().enumerate() {
+        let appended = columns.append(|row| {
+            record.iter().try_for_each(|record| record.fill(row))?;
+            body_column.filter(|_| *is_body).map_or(Ok(()), |column| row.set(column, &Datum::Document(element.as_bytes().into())))
+        });
+        appended.map_err(|(error, _)| error.context(format_args!("row {}", at + 1)))?;
     }
     columns.finish()
+}
+
+/// The column that takes a body without a field of its name, as in RisingWave's `(data JSONB)`: the only one without a default, if it is JSONB.
+fn body_column(spec: &ConnectorSpec) -> Option<usize> {
+    let mut without_default = spec.columns.iter().enumerate().filter(|(_, column)| column.default.is_none());
+    let (at, column) = without_default.next()?;
+    (column.data_type == JSONB && without_default.next().is_none()).then_some(at)
 }
 
 /// GitHub and Slack put their JSON into the field `payload`. Any other form is an object of its fields.

@@ -3,13 +3,13 @@
 use crate::failure::Failure;
 use crate::query::for_type;
 use arrow::array::ArrayRef;
-use eddyline_session::{Outcome, Prepared, Session, Statement};
+use eddyline_session::{Outcome, Prepared, Session, Statement, unparsed_without_secrets};
 use eddyline_types::value_parse::parse_column;
 use eddyline_types::{Error, SqlState};
 
 /// The statements of a text; a syntax error names it.
 pub(crate) fn parse(session: &Session, sql: &str) -> Result<Vec<Statement>, Failure> {
-    session.parse(sql).map_err(|e| Failure::of(e, sql))
+    session.parse(sql).map_err(|e| Failure::of(e, &unparsed_without_secrets(sql)))
 }
 
 /// The one statement of a text.

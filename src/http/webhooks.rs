@@ -25,7 +25,7 @@ pub(crate) async fn post(
         let error = Error::unavailable(format!("\"{}\" is paused", relation.name));
         return Err(error.with_hint("ALTER TABLE ... RESUME lets it go on.").into());
     }
-    let spec = app.frontend.with_secrets(spec)?;
+    let spec = app.frontend.authorizer(&app.frontend.catalog()).connector(&relation, spec)?.spec;
     let body = app.body(&request, payload).await?;
     let defaults = eddyline_session::column_defaults(&app.frontend.default_catalog(), &spec.columns);
     let rows = eddyline_connect::webhook_rows(&spec, &defaults, |name| request.headers().get(name)?.to_str().ok(), &body)

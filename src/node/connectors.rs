@@ -1,63 +1,97 @@
-//! Gives the worker's connectors their secrets, their column defaults and their changed options.
+//! Authorizes the worker's connectors, and gives them their secrets, their column defaults and their changed options.
 
 use crate::config::Config;
 use eddyline_actors::{OpenEndpoint, OpenSink, OpenSource, SourceOpening, Worker};
+use eddyline_connect::access::Access;
 use eddyline_connect::capture::CaptureContext;
-use eddyline_connect::{Endpoint, ReaderStart, Redactor, SinkOpening, Vault};
+use eddyline_connect::{ReaderStart, SinkOpening, Vault, open_when_allowed};
+use eddyline_env::clock;
+use eddyline_protocol::{Catalog, Relation};
 use eddyline_raft_meta::Meta;
-use eddyline_session::{Frontend, capture_host, column_defaults, open_table_sink};
-use eddyline_types::Error;
+use eddyline_session::{Authorized, Authorizer, Frontend, capture_host, column_defaults, open_table_sink};
+use eddyline_types::{Error, ObjectId, Result};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::watch;
 
 /// A source transaction that fits into one epoch has at most one part in so many of the memory limit. Each operator on its way holds the old
 /// and the new rows until the barrier, and the store their copies until the checkpoint.
 const TRANSACTION_SHARE: u64 = 64;
 
-/// Opens readers with the secrets that their options name.
+/// How long a connector waits for this node's catalog to have its relation.
+const CATALOG_WAIT: Duration = Duration::from_secs(5);
+
+fn relation_of(catalog: &Catalog, id: ObjectId) -> Result<&Relation> {
+    catalog.relations.get(&id).map(Arc::as_ref).ok_or_else(|| Error::unavailable("this node's catalog does not have the relation yet"))
+}
+
+/// A job may reach a compute node before its catalog entry does.
+async fn wait_for_relation(meta: &Meta, id: ObjectId) {
+    let mut catalog = meta.watch_catalog();
+    let is_there = async { catalog.wait_for(|catalog| catalog.relations.contains_key(&id)).await.is_ok() };
+    clock::timeout(CATALOG_WAIT, is_there).await;
+}
+
+/// Opens readers once they are authorized.
 pub(super) fn open_source(vault: &Arc<Vault>, meta: &Meta, config: &Config, frontend: watch::Receiver<Option<Frontend>>) -> OpenSource {
     let (vault, meta) = (vault.clone(), meta.clone());
     let (spool_dir, limit) = (config.data_dir.clone(), config.memory_limit_bytes);
+    let access = config.access.clone();
     Arc::new(move |opening: SourceOpening| {
-        let spec = vault.reveal(&opening.spec, &meta.catalog().secrets_of(opening.relation));
-        let defaults = column_defaults(&meta.catalog(), &opening.spec.columns);
-        let capture = opening.spec.is_capture().then(|| CaptureContext {
-            source: opening.relation,
+        let SourceOpening { relation, spec, index, count, offsets } = opening;
+        let capture = spec.is_capture().then(|| CaptureContext {
+            source: relation,
             catalog: meta.watch_catalog(),
             transaction_bytes: (limit / TRANSACTION_SHARE) as usize,
             is_memory_short: Arc::new(move || super::memory::is_short(limit)),
             spool_dir: spool_dir.clone(),
-            host: capture_host(frontend.clone(), opening.relation),
+            host: capture_host(frontend.clone(), relation),
         });
+        let defaults = column_defaults(&meta.catalog(), &spec.columns);
+        let start = ReaderStart { index, count, offsets, defaults, capture, access: access.clone() };
+        let vault = vault.clone();
+        let meta = meta.clone();
         Box::pin(async move {
-            let (spec, start) =
-                (spec?, ReaderStart { index: opening.index, count: opening.count, offsets: opening.offsets, defaults, capture });
-            Redactor::new(&opening.spec, &spec).reader(eddyline_connect::open(&spec, start))
+            wait_for_relation(&meta, relation).await;
+            open_when_allowed(&spec.clone(), move || {
+                let catalog = meta.catalog();
+                let authorizer = Authorizer { vault: &vault, access: &start.access, catalog: &catalog };
+                let Authorized { spec, redactor } = authorizer.connector(relation_of(&catalog, relation)?, &spec)?;
+                Ok(redactor.reader(eddyline_connect::open(&spec, start.clone())))
+            })
         })
     })
 }
 
-/// Opens writers with the secrets that their options name. A sink into a table needs the node's frontend, which starts later.
+/// Opens writers that are authorized. That needs the node's frontend, which starts later.
 pub(super) fn open_sink(vault: &Arc<Vault>, meta: &Meta, frontend: watch::Receiver<Option<Frontend>>) -> OpenSink {
     let (vault, meta) = (vault.clone(), meta.clone());
     Arc::new(move |opening: SinkOpening| {
-        let spec = vault.reveal(&opening.spec, &meta.catalog().secrets_of(opening.relation));
+        let vault = vault.clone();
+        let meta = meta.clone();
         let mut frontend = frontend.clone();
         Box::pin(async move {
+            let started = frontend.wait_for(Option::is_some).await.ok().and_then(|frontend| frontend.clone());
+            let frontend = started.ok_or_else(|| Error::cancelled("the node is stopping"))?;
             if opening.spec.target_table().is_some() {
-                let started = frontend.wait_for(Option::is_some).await.ok().and_then(|frontend| frontend.clone());
-                return open_table_sink(&started.ok_or_else(|| Error::cancelled("the node is stopping"))?, opening);
+                return open_table_sink(&frontend, opening);
             }
-            let spec = spec?;
-            Redactor::new(&opening.spec, &spec).writer(eddyline_connect::open_sink(SinkOpening { spec, ..opening }).await)
+            wait_for_relation(&meta, opening.relation).await;
+            let catalog = meta.catalog();
+            let authorizer = Authorizer { vault: &vault, access: &frontend.limits().access, catalog: &catalog };
+            let Authorized { spec, redactor } = authorizer.connector(relation_of(&catalog, opening.relation)?, &opening.spec)?;
+            redactor.writer(eddyline_connect::open_sink(SinkOpening { spec, ..opening }).await)
         })
     })
 }
 
-/// Opens endpoints for embeddings with the secrets that their options name.
+/// Opens endpoints for embeddings that are authorized. They name no files.
 pub(super) fn open_endpoint(vault: &Arc<Vault>, meta: &Meta) -> OpenEndpoint {
     let (vault, meta) = (vault.clone(), meta.clone());
-    Arc::new(move |relation, spec| Endpoint::open(spec, &vault.reveal(spec, &meta.catalog().secrets_of(relation))?))
+    Arc::new(move |relation, spec| {
+        let catalog = meta.catalog();
+        Authorizer { vault: &vault, access: &Access::default(), catalog: &catalog }.endpoint(relation_of(&catalog, relation)?, spec)
+    })
 }
 
 /// The frontend, lent to the worker's sinks. It holds the worker itself, so it is taken back when the node stops.

@@ -15,7 +15,7 @@ mod remote;
 mod url;
 
 pub use local::LocalFile;
-pub use url::{install_tls, url_options};
+pub use url::{check_store_host, install_tls, url_options};
 
 use bytes::Bytes;
 use eddyline_env::{failpoint, simulation};

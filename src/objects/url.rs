@@ -118,6 +118,26 @@ pub fn install_tls() {
     let _ = rustls::crypto::ring::default_provider().install_default();
 }
 
+/// Refuses an `s3://` URL whose region or bucket would change the host that requests go to.
+pub fn check_store_host(url: &str) -> Result<()> {
+    let Some(rest) = url.strip_prefix("s3://") else { return Ok(()) };
+    let bucket = rest.split(['/', '?']).next().unwrap_or_default();
+    let options = url_options(url)?;
+    let is_label = |text: &str| text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_'));
+    let endpoint = options.get("endpoint").filter(|endpoint| !endpoint.is_empty()).map_or("s3.amazonaws.com", String::as_str);
+    let host = endpoint.split_once("://").map_or(endpoint, |(_, host)| host);
+    if host.to_ascii_lowercase().contains("amazonaws") && !options.get("region").is_none_or(|region| is_label(region)) {
+        return Err(invalid("the region in the object store's URL is not valid").with_hint("Use a name such as eu-west-1."));
+    }
+    let is_in_host = options.get("virtual_host_style").is_some_and(|value| value == "true");
+    // The client takes a bucket's name off the beginning of the host. That is meant for `bucket.s3.region.amazonaws.com`.
+    let is_cut_off = !is_in_host && host.strip_prefix(bucket).is_some_and(|rest| rest.starts_with('.') && !rest.starts_with(".s3"));
+    if bucket.contains(['@', '#', '\\']) || is_in_host && !is_label(bucket) || is_cut_off {
+        return Err(invalid("the bucket in the object store's URL is not valid for its endpoint"));
+    }
+    Ok(())
+}
+
 /// What follows the question mark of a store's URL.
 pub fn url_options(url: &str) -> Result<BTreeMap<String, String>> {
     parse_query(url.split_once('?').map_or("", |(_, query)| query))
@@ -126,8 +146,7 @@ pub fn url_options(url: &str) -> Result<BTreeMap<String, String>> {
 fn parse_query(query: &str) -> Result<BTreeMap<String, String>> {
     let mut options = BTreeMap::new();
     for pair in query.split('&').filter(|p| !p.is_empty()) {
-        let (name, value) =
-            pair.split_once('=').ok_or_else(|| invalid(format!("option \"{pair}\" of the object store's URL has no value")))?;
+        let (name, value) = pair.split_once('=').ok_or_else(|| invalid("an option of the object store's URL has no value"))?;
         options.insert(name.to_owned(), percent_decode(value)?);
     }
     Ok(options)

@@ -1,5 +1,8 @@
 //! What the planner and the operators need to know of connectors. Everything else is in the registry of `eddyline_connect`.
 
+pub mod options;
+mod urls;
+
 use crate::{ColumnDef, ConnectorSpec, Relation};
 use arrow::datatypes::DataType;
 use eddyline_types::ObjectId;

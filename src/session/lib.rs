@@ -9,6 +9,7 @@
 mod audit;
 pub mod budget;
 mod capture_host;
+mod connectors;
 mod contained;
 mod control;
 pub mod coordinator;
@@ -42,6 +43,7 @@ mod zone;
 
 pub use budget::{Account, Budget, Charge};
 pub use capture_host::capture_host;
+pub use connectors::{Authorized, Authorizer};
 pub use coordinator::Coordinator;
 pub use defaults::column_defaults;
 pub use eddyline_serving::feed::{From as FeedFrom, News, Part};
@@ -49,7 +51,7 @@ pub use eddyline_serving::system::SystemState;
 pub use eddyline_serving::system::watermarks::WatermarkRow;
 pub use eddyline_sql::statement::{CopyIn, CopyOptions};
 pub use eddyline_sql::upgrade::migrated_catalog;
-pub use eddyline_sql::{parse, without_secrets};
+pub use eddyline_sql::{parse, redacted_definition, unparsed_without_secrets, without_secrets};
 pub use feeds::Feed;
 pub use frontend::{DATABASE, Frontend, FrontendParts, Limits, Protocol, SessionInfo, SessionOptions};
 pub use guessing::Turn;

@@ -211,7 +211,7 @@ impl Entry {
             activity.cancel = Cancel::default();
         }
         activity.running = true;
-        let shown = eddyline_sql::without_secrets(statement);
+        let shown = eddyline_sql::without_secrets(&statement[..statement.floor_char_boundary(2 * SHOWN_STATEMENT)]);
         let end = if shown.len() <= SHOWN_STATEMENT { shown.len() } else { shown.floor_char_boundary(SHOWN_STATEMENT) };
         activity.statement.clear();
         activity.statement.push_str(&shown[..end]);

@@ -14,7 +14,9 @@ use tokio_postgres::Client;
 const PATIENCE: Duration = Duration::from_secs(10);
 /// Values of the user: whole, and those that stand in quotes in messages and in statements.
 const PRIVATE: [&str; 2] = ["payload", "row"];
-const QUOTING: [(&str, char); 2] = [("message", '"'), ("statement", '\'')];
+const QUOTING: [(&str, char); 4] = [("message", '"'), ("last_error", '"'), ("reason", '"'), ("statement", '\'')];
+/// Columns with SQL text.
+const SQL: [&str; 2] = ["statement", "definition"];
 /// Newest rows of tables that can be long.
 const ROWS: usize = 10_000;
 
@@ -54,7 +56,10 @@ fn discreet(mut row: Value) -> Value {
         if PRIVATE.contains(&name.as_str()) && !value.is_null() {
             *value = "left out".into();
         } else if let Value::String(text) = value {
-            *text = without_secrets(text).into_owned();
+            // The server may be of a release that shows credentials.
+            if SQL.contains(&name.as_str()) {
+                *text = without_secrets(text).into_owned();
+            }
             if let Some((_, quote)) = QUOTING.iter().find(|(of, _)| of == name) {
                 *text = unquoted(text, *quote);
             }

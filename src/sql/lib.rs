@@ -17,6 +17,7 @@ pub mod upgrade;
 mod tests;
 
 pub use bind::ddl::qualify::qualified;
+pub use bind::ddl::secrets::{connection_of, mentions_embeddings, redacted_catalog, redacted_definition, unparsed_without_secrets};
 pub(crate) use bind::shown as bind_output_name;
 pub use bind::{bind, plan_index, with_readers, without, without_secrets};
 pub use parse::{parse, parse_within, weight};

@@ -4,6 +4,7 @@ use super::fetch::SourceStore;
 use super::open::{Opener, TextStart};
 use super::spec::{FileEncoding, FileSpec};
 use super::text::{Lines, append_json};
+use crate::access::Access;
 use crate::{Defaults, Undecoded};
 use arrow::array::RecordBatch;
 use eddyline_formats::Columns;
@@ -16,13 +17,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Records that are rows of these columns now, and why the others are none.
-pub(crate) async fn replay(spec: &ConnectorSpec, defaults: &Defaults, records: &[Undecoded]) -> Result<(RecordBatch, Vec<Error>)> {
+pub(crate) async fn replay(
+    spec: &ConnectorSpec,
+    defaults: &Defaults,
+    records: &[Undecoded],
+    access: &Access,
+) -> Result<(RecordBatch, Vec<Error>)> {
     let file = Arc::new(FileSpec::parse(spec)?);
     if matches!(file.encoding, FileEncoding::Avro | FileEncoding::Parquet) {
         return Err(Error::unsupported(format!("records of ENCODE {} files cannot be replayed", spec.encode.to_uppercase()))
             .with_hint("Their positions are in eddy_catalog.errors."));
     }
-    let store = SourceStore::open(&file.place.store_url)?;
+    let store = SourceStore::open(&file.place.store_url, access)?;
     let mut by_file: BTreeMap<String, Vec<&Undecoded>> = BTreeMap::new();
     for record in records {
         let position: serde_json::Value = record.position.as_deref().and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
@@ -73,6 +79,9 @@ async fn lines(opener: &Opener, columns: &Columns) -> Result<Lines> {
         FileEncoding::Csv(_) | FileEncoding::Avro | FileEncoding::Parquet => {}
     }
     let gone = || Error::user(SqlState::IO_ERROR, "the file is gone, and with it the names of its fields");
+    if !opener.spec.place.pattern.matches(&opener.name) {
+        return Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, "the file is not one of the source's"));
+    }
     let (info, head) = opener.find().await?.ok_or_else(gone)?;
     match opener.text_start(info.size_bytes, &head, true, columns).await? {
         TextStart::Found(lines, ..) => Ok(lines),

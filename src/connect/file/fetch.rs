@@ -1,11 +1,14 @@
 //! Requests to the object store that survive a store that is away.
 
+use crate::access::Access;
 use bytes::Bytes;
 use eddyline_env::clock;
 use eddyline_objects::Objects;
 use eddyline_types::{ErrorKind, Result};
 use std::future::Future;
 use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 const FIRST_PAUSE: Duration = Duration::from_millis(200);
@@ -15,12 +18,20 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(10);
 #[derive(Clone)]
 pub(crate) struct SourceStore {
     pub(crate) objects: Objects,
-    pub(crate) outage: std::sync::Arc<parking_lot::Mutex<Option<String>>>,
+    pub(crate) outage: Arc<parking_lot::Mutex<Option<String>>>,
+    /// The rules for its files, if it is the local filesystem.
+    access: Option<Arc<Access>>,
 }
 
 impl SourceStore {
-    pub(crate) fn open(url: &str) -> Result<Self> {
-        Ok(SourceStore { objects: Objects::open_to_read(url)?, outage: Default::default() })
+    pub(crate) fn open(url: &str, access: &Access) -> Result<Self> {
+        let access = url.starts_with("fs:").then(|| Arc::new(access.clone()));
+        Ok(SourceStore { objects: Objects::open_to_read(url)?, outage: Default::default(), access })
+    }
+
+    /// Refuses a file that is a link to one that sources may not read.
+    pub(crate) fn check(&self, name: &str) -> Result<()> {
+        self.access.as_ref().map_or(Ok(()), |access| access.check_file(&Path::new("/").join(name)))
     }
 }
 
@@ -58,6 +69,9 @@ pub(crate) async fn fetch(store: &SourceStore, name: &str, range: Range<u64>) ->
     }
     let objects = &store.objects;
     patiently(store, "reading a file", || async {
+        if store.check(name).is_err() {
+            return Ok(Fetched::Gone("the file became a link to one that sources may not read"));
+        }
         match objects.get_range(name, range.clone()).await {
             Ok(bytes) => Ok(Fetched::Bytes(bytes)),
             Err(e) => match objects.stat(name).await? {

@@ -15,7 +15,7 @@ pub(crate) struct Place {
 }
 
 /// A shell pattern: `*` and `?` stay inside a folder, `**` crosses folders, `[a-z]`, `[!a-z]`, `{a,b}`, `\` escapes.
-/// Names that start with a dot are matched only by patterns that say so.
+/// Names that start with a dot, and folders that start with `_`, are matched only by patterns that say so.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Pattern {
     /// Without braces: one per combination.
@@ -159,7 +159,7 @@ impl Matcher<'_> {
     fn matches(&mut self, pattern: &[char], at: usize) -> bool {
         let Some((&first, rest)) = pattern.split_first() else { return at == self.name.len() };
         let next = self.name.get(at).copied();
-        let hidden = next == Some('.') && (at == 0 || self.name[at - 1] == '/');
+        let hidden = (at == 0 || self.name[at - 1] == '/') && is_hidden(&self.name[at..]);
         match first {
             '*' => {
                 if self.failed.contains(&(pattern.len(), at)) {
@@ -194,6 +194,12 @@ impl Matcher<'_> {
         }
         !hidden && (self.matches(rest, at) || (next.is_some_and(|c| c != '/') && self.matches(pattern, at + 1)))
     }
+}
+
+/// Whether wildcards pass over the first part of a name. Writers keep unfinished files and manifests in folders such as `_temporary`;
+/// `_column=value` is a partition.
+fn is_hidden(name: &[char]) -> bool {
+    name.first() == Some(&'.') || name.first() == Some(&'_') && name.iter().find(|c| matches!(c, '/' | '=')) == Some(&'/')
 }
 
 type Class<'a> = (Vec<(char, char)>, bool, &'a [char]);
@@ -250,6 +256,14 @@ mod tests {
             ("a/**/*.csv", "a/b/c/x.csv", true),
             ("a/**", "a/b/c/x.csv", true),
             ("a/**", "a/.git/x", false),
+            ("a/**/*.json", "a/_temporary/0/x.json", false),
+            ("a/**", "a/b/_eddyline/k/0", false),
+            ("a/*/x", "a/_b/x", false),
+            ("a/?b/x", "a/_b/x", false),
+            ("a/_*/x", "a/_b/x", true),
+            ("a/**/_b/*", "a/c/_b/x", true),
+            ("_a/**", "_a/b_c/_x.json", true),
+            ("a/**", "a/_day=1/x", true),
             ("*", "", true),
             ("a/x?.csv", "a/xé.csv", true),
             ("a/x[0-9].csv", "a/x5.csv", true),

@@ -6,7 +6,7 @@ use super::open::{OpenFile, Opened, Opener};
 use super::place::Place;
 use super::spec::{FileSpec, Mode};
 use crate::pending::Pending;
-use crate::{Defaults, Offsets, ReaderStart, SourceBatch, SourceReader, is_split_of};
+use crate::{Defaults, Offsets, ReaderStart, SourceBatch, SourceReader, decode_error, is_split_of};
 use arrow::array::RecordBatch;
 use async_trait::async_trait;
 use eddyline_env::clock::{self, Instant};
@@ -14,7 +14,7 @@ use eddyline_objects::{ObjectInfo, Objects};
 use eddyline_protocol::catalog::schema_of;
 use eddyline_protocol::{ColumnDef, ConnectorSpec};
 use eddyline_types::Result;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,6 +37,8 @@ pub(crate) struct FileReader {
     states: BTreeMap<String, FileOffset>,
     /// Size and age of files when they were looked at last, and since when they are so: that tells files still being written.
     seen: BTreeMap<String, (ObjectInfo, Instant)>,
+    /// Links that lead where sources may not read, and have their error record. They are read once they lead elsewhere.
+    refused: BTreeSet<String>,
     queue: VecDeque<ObjectInfo>,
     opening: Pending<Result<Opened>>,
     current: Option<OpenFile>,
@@ -54,9 +56,9 @@ pub(crate) struct FileReader {
 
 impl FileReader {
     /// A reader that goes on at the saved offsets.
-    pub(crate) fn new(source: &ConnectorSpec, ReaderStart { index, count, offsets, defaults, .. }: ReaderStart) -> Result<Self> {
+    pub(crate) fn new(source: &ConnectorSpec, ReaderStart { index, count, offsets, defaults, access, .. }: ReaderStart) -> Result<Self> {
         let spec = FileSpec::parse(source)?;
-        let store = SourceStore::open(&spec.place.store_url)?;
+        let store = SourceStore::open(&spec.place.store_url, &access)?;
         let mut states = BTreeMap::new();
         for (split, text) in offsets.iter().filter(|(split, _)| is_split_of(split, index, count)) {
             states.insert(split.clone(), FileOffset::parse(split, text)?);
@@ -71,6 +73,7 @@ impl FileReader {
             count,
             states,
             seen: BTreeMap::new(),
+            refused: BTreeSet::new(),
             queue: VecDeque::new(),
             opening: Pending::idle(),
             current: None,
@@ -145,6 +148,12 @@ impl FileReader {
     async fn open_next(&mut self) -> Result<Option<SourceBatch>> {
         let Some(info) = self.queue.front() else { return Ok(None) };
         let split = self.spec.place.shown(&info.name);
+        if let Err(error) = self.store.check(&info.name) {
+            self.queue.pop_front();
+            let record = decode_error("source", &error, None, &split, None, None);
+            let rows = RecordBatch::new_empty(schema_of(&self.columns));
+            return Ok(self.refused.insert(split).then(|| SourceBatch::new(rows, vec![record], Offsets::new())));
+        }
         // An object store shows only whole files.
         let quiet =
             !self.spec.place.store_url.starts_with("fs:") || self.is_unchanged_for(info, self.spec.settle.saturating_mul(TAIL_SETTLES));

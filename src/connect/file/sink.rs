@@ -6,6 +6,7 @@
 
 use super::partition;
 use super::sink_spec::FileSinkSpec;
+use crate::access::{MAX_WHOLE_BYTES, too_large};
 use crate::sink::{Batching, Changes, SinkOpening, SinkWriter, Written};
 use arrow::array::{RecordBatch, UInt32Array};
 use async_trait::async_trait;
@@ -120,6 +121,9 @@ impl SinkWriter for FileWriter {
     async fn position(&mut self, first: i64) -> Result<Option<i64>> {
         let names = self.list().await?;
         let Some(newest) = names.iter().rfind(|name| !name.ends_with(DONE)) else { return Ok(Some(first)) };
+        if self.objects.stat(newest).await?.is_some_and(|info| info.size_bytes > MAX_WHOLE_BYTES) {
+            return Err(too_large(format_args!("the manifest {newest}")));
+        }
         let manifest: Manifest = serde_json::from_slice(&self.objects.get(newest).await?)
             .map_err(|error| Error::corruption(format!("the manifest {newest} cannot be read: {error}")))?;
         if manifest.start < first {

@@ -27,7 +27,7 @@ pub(super) struct Address {
     timeout: Duration,
 }
 
-fn percent_decoded(text: &str) -> String {
+pub(crate) fn percent_decoded(text: &str) -> String {
     let escaped = text.replace('+', "%2B").replace('&', "%26").replace('=', "%3D");
     form_urlencoded::parse(escaped.as_bytes()).map(|(text, _)| text).collect()
 }

@@ -6,6 +6,8 @@
 mod client;
 mod layout;
 
+pub(crate) use client::percent_decoded;
+
 use crate::options::{Options, invalid};
 use crate::sink::{Batching, Changes, SinkWriter, Written, planner_options};
 use arrow::array::Array;

@@ -1,6 +1,7 @@
 //! CREATE of a relation.
 
 use super::{DdlRun, staging};
+use crate::connectors::Authorized;
 use crate::coordinator::Coordinator;
 use crate::outcome::{Notice, Outcome};
 use crate::run::copy::quoted;
@@ -15,8 +16,9 @@ use eddyline_protocol::plan::Head;
 use eddyline_protocol::{ConnectorSpec, FragmentGraph, Relation, RelationKind};
 use eddyline_raft_meta::command::NewRelation;
 use eddyline_serving::Cancel;
-use eddyline_sql::statement::CreateRelation;
+use eddyline_sql::statement::{CreateRelation, NEW_RELATION};
 use eddyline_types::{ObjectId, Result, SqlState};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -66,9 +68,7 @@ impl DdlRun<'_> {
     pub(super) async fn build(&mut self, create: &CreateRelation) -> Result<ObjectId> {
         let (session, cancel, relation) = (&mut *self.session, self.cancel, &create.relation);
         self.notices.extend(create.notices.iter().map(Notice::notice));
-        if let Some(spec) = &relation.spec {
-            check_connector(session, relation.kind, spec, true, cancel).await?;
-        }
+        self.notices.extend(check_connector(session, relation, None, cancel).await?);
         if relation.captured_from().is_some() {
             self.notices.extend(capture::attach(session, relation, true, cancel).await?);
         }
@@ -150,40 +150,40 @@ impl Drop for Unwanted {
     }
 }
 
-/// Whether a connector can be used so: its options are good and, if it `reaches` out, what it connects to is there.
+/// Whether a relation's connector can be used so: its options are good, its owner may use them, and what it connects to is there.
+/// `before`: the options before an ALTER. If only common ones differ, as for PAUSE, they are only validated. Gives the warnings.
 pub(super) async fn check_connector(
     session: &Session,
-    kind: RelationKind,
-    spec: &ConnectorSpec,
-    reaches: bool,
+    relation: &Relation,
+    before: Option<&BTreeMap<String, String>>,
     cancel: &Cancel,
-) -> Result<()> {
+) -> Result<Vec<Notice>> {
+    let Some(spec) = &relation.spec else { return Ok(Vec::new()) };
     let revealed = session.with_secrets(spec)?;
-    let is_sink = kind == RelationKind::Sink;
+    let is_sink = relation.kind == RelationKind::Sink;
     let check = async {
         if is_sink { eddyline_connect::validate_sink(&revealed) } else { eddyline_connect::validate(&revealed) }?;
-        if !reaches {
+        if before.is_some_and(|before| !eddyline_connect::needs_reach(before, &spec.options)) {
             return Ok(());
         }
-        let is_superuser = session.catalog().is_superuser(session.user());
-        if !is_superuser {
-            eddyline_connect::access::check_own_key(&revealed)?;
-        }
-        session.frontend.limits().access.check(&revealed, is_superuser)?;
-        if is_sink { eddyline_connect::reach_sink(&revealed).await } else { eddyline_connect::reach(&revealed).await }
+        let allowed = session.frontend.authorizer(&session.view.stored()).altered(relation, spec, before)?.spec;
+        if is_sink { eddyline_connect::reach_sink(&allowed).await } else { eddyline_connect::reach(&allowed).await }
     };
-    Redactor::new(spec, &revealed).result(cancel.race(check).await)
+    Redactor::new(spec, &revealed).result(cancel.race(check).await)?;
+    let ignored = eddyline_connect::ignored_options(&revealed, is_sink).into_iter();
+    let new = ignored.filter(|(name, _)| before.is_none_or(|before| before.get(name) != spec.options.get(name)));
+    Ok(new.map(|(_, warning)| Notice::warning("01000", warning)).collect())
 }
 
 /// Names and types of the columns that a connector's schema has.
-async fn schema_columns(session: &Session, spec: &ConnectorSpec, cancel: &Cancel) -> Result<Vec<(String, String)>> {
-    let revealed = session.with_secrets(spec)?;
-    Redactor::new(spec, &revealed).result(cancel.race(eddyline_connect::registered_columns(&revealed)).await)
+async fn schema_columns(connector: Authorized, cancel: &Cancel) -> Result<Vec<(String, String)>> {
+    connector.redactor.result(cancel.race(eddyline_connect::registered_columns(&connector.spec)).await)
 }
 
 /// A CREATE statement with the columns of its schema.
 pub(crate) async fn with_columns(session: &Session, spec: &ConnectorSpec, before: &str, after: &str, cancel: &Cancel) -> Result<String> {
-    let columns = schema_columns(session, spec, cancel).await?;
+    let connector = session.frontend.authorizer(&session.view.stored()).resolve(session.user(), NEW_RELATION, spec)?;
+    let columns = schema_columns(connector, cancel).await?;
     let columns: Vec<String> = columns.iter().map(|(name, data_type)| format!("{} {data_type}", quoted(name))).collect();
     Ok(format!("{before}{}{after}", columns.join(", ")))
 }
@@ -192,7 +192,8 @@ pub(crate) async fn with_columns(session: &Session, spec: &ConnectorSpec, before
 pub(crate) async fn refresh_schema(session: &mut Session, relation: &Relation, cancel: &Cancel) -> Result<Outcome> {
     let tag = if relation.kind == RelationKind::Source { "ALTER SOURCE" } else { "ALTER TABLE" };
     session.check_writable(tag)?;
-    let fields = schema_columns(session, &relation.spec.clone().unwrap_or_default(), cancel).await?;
+    let connector = session.frontend.authorizer(&session.view.stored()).connector(relation, &relation.spec.clone().unwrap_or_default())?;
+    let fields = schema_columns(connector, cancel).await?;
     let is_field = |column: &str| fields.iter().any(|(name, _)| name == column);
     // A column reads the field of its exact name, else one in another case.
     let is_read =

@@ -149,16 +149,16 @@ impl<'a> DdlRun<'a> {
 
     async fn change(&mut self, mut change: CatalogChange) -> Result<()> {
         match &mut change {
-            CatalogChange::Configure { relation, options, .. } => {
+            CatalogChange::Configure { relation, options, definition } => {
                 let found = self.relation(*relation)?;
                 let old = found.spec.clone().unwrap_or_default();
                 if let Some(name) = eddyline_connect::fixed_option(&old, options) {
                     let message = format!("option \"{name}\" of {} \"{}\" cannot be changed", found.kind.name(), found.name);
                     return Err(Error::unsupported(message).with_hint("It says what is read or written: create another one."));
                 }
-                let (reaches, spec) =
-                    (eddyline_connect::needs_reach(&old.options, options), ConnectorSpec { options: options.clone(), ..old });
-                create::check_connector(self.session, found.kind, &spec, reaches, self.cancel).await?;
+                let spec = Some(ConnectorSpec { options: options.clone(), ..old.clone() });
+                let altered = Relation { spec, definition: definition.clone(), ..Relation::clone(&found) };
+                self.notices.extend(create::check_connector(self.session, &altered, Some(&old.options), self.cancel).await?);
             }
             CatalogChange::Comment { relation, .. } => *relation = self.relation(*relation)?.id,
             CatalogChange::SetParallelism { shards: shards @ 0, .. } => *shards = self.session.frontend.coordinator().parallelism(),

@@ -2,6 +2,7 @@
 
 use super::copy::quoted;
 use super::settings;
+use crate::connectors::Authorized;
 use crate::ddl;
 use crate::frontend::Frontend;
 use crate::outcome::{Notice, Outcome, Tag};
@@ -50,9 +51,8 @@ struct Revealed {
 
 impl Revealed {
     fn of(frontend: &Frontend, catalog: &Catalog, source: &Relation) -> Result<Self> {
-        let declared = spec_of(source);
-        let spec = frontend.vault().reveal(&declared, &catalog.secrets_of(source.id))?;
-        Ok(Revealed { redactor: Redactor::new(&declared, &spec), spec })
+        let Authorized { spec, redactor } = frontend.authorizer(catalog).connector(source, &spec_of(source))?;
+        Ok(Revealed { spec, redactor })
     }
 
     async fn ask<T>(&self, cancel: &Cancel, request: impl Future<Output = Result<T>>) -> Result<T> {

@@ -1,5 +1,6 @@
 //! COPY, and rows that come without SQL (REST ingestion): both end as an INSERT would.
 
+use crate::connectors::Authorized;
 use crate::defaults::column_defaults;
 use crate::outcome::{Notice, Outcome, Tag};
 use crate::prepared::Binder;
@@ -10,9 +11,9 @@ use arrow::array::{ArrayRef, AsArray, RecordBatch, RecordBatchOptions, new_null_
 use arrow::datatypes::{Field, Schema};
 use eddyline_connect::Undecoded;
 use eddyline_expr::{CompiledExpr, assignment};
-use eddyline_protocol::{ConnectorSpec, Relation};
+use eddyline_protocol::Relation;
 use eddyline_serving::Cancel;
-use eddyline_sql::statement::{Bound, CopyIn, CopyOptions, SelectQuery};
+use eddyline_sql::statement::{Bound, CopyIn, CopyOptions, ReplaySpec, SelectQuery};
 use eddyline_types::{Epoch, Error, Result, SqlState};
 use futures::StreamExt;
 use std::sync::Arc;
@@ -81,15 +82,9 @@ pub(crate) async fn new_rows(session: &Session, copy: &CopyIn, rows: RecordBatch
 }
 
 /// REPLAY ERRORS: decodes payloads again; those that are rows now are inserted, all or none.
-pub(crate) async fn replay(
-    session: &mut Session,
-    errors: &SelectQuery,
-    spec: &ConnectorSpec,
-    into: &str,
-    cancel: &Cancel,
-) -> Result<Outcome> {
+pub(crate) async fn replay(session: &mut Session, errors: &SelectQuery, spec: &ReplaySpec, into: &str, cancel: &Cancel) -> Result<Outcome> {
     session.check_writable("REPLAY ERRORS")?;
-    let spec = session.with_secrets(spec)?;
+    let Authorized { spec, redactor } = session.frontend.authorizer(&session.view.stored()).connector(&spec.from, &spec.connector)?;
     let mut found = query::select(session, errors, &[], cancel).await?;
     let mut messages = Vec::new();
     while let Some(batch) = found.rows.next().await {
@@ -99,8 +94,9 @@ pub(crate) async fn replay(
             rows.filter_map(|(payload, position)| Some(Undecoded { payload: payload?.to_vec(), position: position.map(str::to_owned) })),
         );
     }
-    let (rows, refused) =
-        cancel.race(eddyline_connect::decode_again(&spec, &column_defaults(&session.catalog(), &spec.columns), &messages)).await?;
+    let defaults = column_defaults(&session.catalog(), &spec.columns);
+    let decoded = cancel.race(eddyline_connect::decode_again(&spec, &defaults, &messages, &session.frontend.limits().access)).await;
+    let (rows, refused) = redactor.result(decoded)?;
     let mut notices = Vec::new();
     if let Some(first) = refused.first() {
         notices.push(Notice::notice(format!(

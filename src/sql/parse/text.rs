@@ -1,8 +1,10 @@
 //! Positions in a text, and syntax errors that give them.
 
+use crate::bind::ddl::secrets::may_be_credential;
+use eddyline_protocol::connector::options::REDACTED;
 use eddyline_types::{Error, SqlState};
 use sqlparser::parser::ParserError;
-use sqlparser::tokenizer::{Location, TokenWithSpan, TokenizerError};
+use sqlparser::tokenizer::{Location, Token, TokenWithSpan, TokenizerError};
 
 /// Characters between two indexed ones: a position costs a scan of at most so many, however long its line is.
 const STRIDE: usize = 64;
@@ -67,7 +69,10 @@ pub(crate) fn near(token: Option<&TokenWithSpan>, positions: &Positions, text: &
         Some(token) => {
             let start = positions.byte_of(token.span.start);
             let end = positions.byte_of(token.span.end).max(start);
+            let is_punctuation = matches!(token.token, Token::Comma | Token::LParen | Token::RParen | Token::Eq | Token::Period);
+            let is_keyword = matches!(&token.token, Token::Word(word) if word.keyword != sqlparser::keywords::Keyword::NoKeyword);
             let shown = match text.get(start..end) {
+                _ if !is_punctuation && !is_keyword && may_be_credential(text, start) => REDACTED.to_owned(),
                 Some(s) if !s.is_empty() => s.to_string(),
                 _ => token.token.to_string(),
             };
@@ -101,7 +106,8 @@ pub(crate) fn parser_error(error: ParserError, tokens: &[TokenWithSpan], current
 /// An unterminated string or comment, a wrong character.
 pub(crate) fn tokenizer_error(error: TokenizerError, positions: &Positions, text: &str) -> Error {
     let position = positions.of_location(error.location);
-    let from: String = text.chars().skip(position as usize - 1).take(20).collect();
+    let start = positions.byte_of(error.location);
+    let from: String = if may_be_credential(text, start) { REDACTED.to_owned() } else { text[start..].chars().take(20).collect() };
     let message = error.message.to_lowercase();
     let primary = if message.contains("unterminated string") {
         format!("unterminated quoted string at or near \"{from}\"")

@@ -166,7 +166,7 @@ pub enum Bound {
     /// CREATE TOKEN: the answer is what clients have to show.
     CreateToken(Box<CreateToken>),
     /// REPLAY ERRORS: payloads, how they are read now, and the table that takes them.
-    Replay { errors: Box<SelectQuery>, spec: Box<ConnectorSpec>, into: String },
+    Replay { errors: Box<SelectQuery>, spec: Box<ReplaySpec>, into: String },
     /// SELECT, VALUES, SHOW TABLES, DESCRIBE and what else gives rows.
     Query(Box<SelectQuery>),
     /// INSERT, UPDATE, DELETE.
@@ -585,4 +585,13 @@ impl Compound {
     pub fn modifications(&self) -> impl Iterator<Item = &Dml> {
         self.steps.iter().filter_map(|step| if let CompoundStep::Modify(dml) = step { Some(dml.as_ref()) } else { None })
     }
+}
+
+/// How REPLAY ERRORS decodes payloads.
+#[derive(Clone, Debug)]
+pub struct ReplaySpec {
+    /// The source or table that has read them.
+    pub from: Arc<Relation>,
+    /// Its connector, with the columns of the table that takes them.
+    pub connector: ConnectorSpec,
 }

@@ -6,6 +6,8 @@
 mod options;
 mod statements;
 
+pub(crate) use options::jdbc_root_certificates;
+
 use super::login::Dialect;
 use super::{TextRows, field, first, mysql, postgres};
 use crate::{Batching, Changes, SinkOpening, SinkWriter, Written};

@@ -59,6 +59,11 @@ fn from_jdbc(given: &BTreeMap<String, String>) -> Result<(Dialect, BTreeMap<Stri
     Ok((dialect, options))
 }
 
+/// The parameter `sslrootcert` of a `jdbc` sink's URL, unless an option overrides it.
+pub(crate) fn jdbc_root_certificates(spec: &ConnectorSpec) -> Option<String> {
+    from_jdbc(&spec.options).ok()?.1.remove("ssl.root.cert").filter(|_| !spec.options.contains_key("ssl.root.cert"))
+}
+
 impl TargetOptions {
     pub fn parse(spec: &ConnectorSpec) -> Result<Self> {
         let (dialect, given) = match spec.connector.as_str() {

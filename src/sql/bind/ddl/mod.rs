@@ -18,7 +18,7 @@ pub(super) mod rename;
 pub(super) mod replace;
 pub(super) mod roles;
 pub(super) mod schemas;
-pub(super) mod secrets;
+pub(crate) mod secrets;
 pub(super) mod sequences;
 mod sinks;
 pub(super) mod temporary;

@@ -3,7 +3,7 @@
 use crate::bind::Binder;
 use crate::bind::names::quoted;
 use crate::parse::ObjectTree;
-use crate::statement::{Bound, Ddl};
+use crate::statement::{Bound, Ddl, ReplaySpec};
 use eddyline_protocol::catalog::{CatalogChange, Connection, secret_name};
 use eddyline_protocol::rights::{Object, Right};
 use eddyline_protocol::{ConnectorSpec, Relation, RelationKind};
@@ -141,7 +141,7 @@ fn replay(binder: &Binder<'_>, from: &ObjectName, into: &ObjectName, condition: 
     );
     let errors = Box::new(crate::bind::query::bind_text(binder, &text)?);
     let into = format!("{}.{}", quoted(&into.schema_name), quoted(&into.name));
-    Ok(Bound::Replay { errors, spec: Box::new(spec), into })
+    Ok(Bound::Replay { errors, spec: Box::new(ReplaySpec { from: from.clone(), connector: spec }), into })
 }
 
 /// Whether all secrets that options name exist, and may be used.
@@ -165,6 +165,13 @@ pub(crate) fn with_connection(binder: &Binder<'_>, given: &BTreeMap<String, Stri
         let connection = connection.ok_or_else(|| Error::user(SqlState("42704"), format!("connection \"{name}\" does not exist")))?;
         binder.allow(Right::Usage, &Object::Connection(name))?;
         for (name, value) in &connection.options {
+            // A connection lends a secret only while its own owner may use it.
+            if let Some(secret) = secret_name(value).filter(|_| !options.contains_key(name)).map(|secret| Object::Secret(secret.to_owned()))
+                && binder.context.catalog.roles.contains_key(&connection.owner)
+                && !binder.context.catalog.may(&connection.owner, Right::Usage, &secret)
+            {
+                binder.allow(Right::Usage, &secret)?;
+            }
             options.entry(name.clone()).or_insert_with(|| value.clone());
         }
     }

@@ -1,0 +1,123 @@
+//! Options that are accepted, because a release accepted them, but have no effect where they stand. Each raises a warning.
+
+use crate::encodings::json_options;
+use crate::options::Options;
+use eddyline_protocol::ConnectorSpec;
+
+/// The options of a connector that have no effect, each with the reason.
+struct Ignored<'a> {
+    spec: &'a ConnectorSpec,
+    found: Vec<(&'a str, &'static str)>,
+}
+
+impl<'a> Ignored<'a> {
+    fn get(&self, name: &str) -> Option<&'a str> {
+        self.spec.encode_options.get(name).or(self.spec.options.get(name)).map(String::as_str)
+    }
+
+    fn has(&self, name: &str) -> bool {
+        self.get(name).is_some()
+    }
+
+    fn flag(&self, name: &str) -> Option<bool> {
+        eddyline_types::value_parse::parse_bool(self.get(name)?).ok()
+    }
+
+    /// Notes those of the options that are given, if the condition holds. A name that ends with a dot stands for all that start with it.
+    fn when(&mut self, condition: bool, names: &[&str], reason: &'static str) {
+        let is_named = |given: &&str| names.iter().any(|name| given == name || name.ends_with('.') && given.starts_with(name));
+        let given = self.spec.options.keys().chain(self.spec.encode_options.keys()).map(String::as_str);
+        self.found.extend(given.filter(is_named).filter(|_| condition).map(|name| (name, reason)));
+    }
+
+    fn encoding(&mut self, reason: &'static str) {
+        self.found.extend(self.spec.encode_options.keys().filter(|name| *name != "force_append_only").map(|name| (name.as_str(), reason)));
+    }
+
+    fn schemas(&mut self) {
+        let has_registry = self.has("schema.registry");
+        self.when(!has_registry, &["schema.registry.", "auto.register.schemas"], "there is no schema.registry");
+        self.when(!self.has("schema.registry.username"), &["schema.registry.password"], "there is no schema.registry.username");
+    }
+
+    fn kafka(&mut self) {
+        let protocol = self.get("properties.security.protocol").unwrap_or_default().to_lowercase();
+        self.when(
+            !protocol.starts_with("sasl"),
+            &["properties.sasl."],
+            "properties.security.protocol is neither sasl_plaintext nor sasl_ssl",
+        );
+        self.when(!protocol.ends_with("ssl"), &["properties.ssl."], "properties.security.protocol is neither ssl nor sasl_ssl");
+        self.when(!self.has("properties.ssl.key.location"), &["properties.ssl.key.password"], "there is no properties.ssl.key.location");
+        self.when(self.flag("topic.create") != Some(true), &["topic.partitions", "topic.replication.factor"], "topic.create is not true");
+        self.when(self.flag("without_header") == Some(false), &["without_header"], "a message has no header line");
+        self.schemas();
+    }
+
+    fn webhook(&mut self) {
+        self.when(true, &["source_rate_limit", "on_error"], "each request is stored or refused at once");
+        self.when(!self.has("signature.secret"), &["signature."], "there is no signature.secret");
+        let mut options = Options::new(&self.spec.encode_options);
+        if self.spec.encode == "bytes" {
+            self.encoding("the body is not decoded");
+        } else if json_options(&mut options).is_ok() {
+            self.found.extend(options.unknown().map(|name| (name, "ENCODE JSON of a webhook has no such option")));
+        }
+    }
+
+    fn file_source(&mut self) {
+        self.when(self.get("mode") == Some("append"), &["settle"], "mode is 'append'");
+        self.when(self.spec.encode == "parquet", &["max_record_bytes"], "Parquet files are read by row groups");
+    }
+
+    fn datagen(&mut self) {
+        for field in self.spec.options.keys().filter_map(|name| name.strip_suffix(".basetime")) {
+            self.when(true, &[&format!("{field}.max_past_mode")], "basetime is given");
+        }
+        for field in self.spec.options.iter().filter(|(_, kind)| *kind == "sequence").filter_map(|(name, _)| name.strip_suffix(".kind")) {
+            self.when(true, &[&format!("{field}.seed")], "a sequence is not random");
+        }
+    }
+
+    fn sink(&mut self) {
+        let is_plain = matches!(self.spec.format.as_str(), "" | "plain");
+        let is_word = |value: &str| value.eq_ignore_ascii_case("true") || value.eq_ignore_ascii_case("false");
+        self.when(!self.get("force_append_only").is_some_and(is_word), &["force_append_only"], "its value is neither 'true' nor 'false'");
+        self.when(!is_plain && self.flag("force_append_only") == Some(true), &["force_append_only"], "the format has updates and deletes");
+        match self.spec.connector.as_str() {
+            "blackhole" => {
+                self.when(true, &["sink_rate_limit", "paused", "on_error", "primary_key"], "rows are discarded");
+                self.encoding("rows are discarded");
+            }
+            "file" | "fs" | "s3" => self.when(true, &["primary_key"], "rows are only appended to files"),
+            "http" => self.when(is_plain, &["primary_key"], "a request has no key"),
+            _ => {}
+        }
+    }
+}
+
+/// The options of a valid connector that have no effect, each with its warning.
+pub fn ignored_options(spec: &ConnectorSpec, is_sink: bool) -> Vec<(String, String)> {
+    let mut ignored = Ignored { spec, found: Vec::new() };
+    match spec.connector.as_str() {
+        "kafka" => ignored.kafka(),
+        "webhook" => ignored.webhook(),
+        "datagen" => ignored.datagen(),
+        "file" if !is_sink => ignored.file_source(),
+        "nexmark" => ignored.encoding("events are generated, not decoded"),
+        _ => {}
+    }
+    if is_sink {
+        ignored.sink();
+    }
+    ignored.when(
+        ignored.has("header") && ignored.flag("header") == ignored.flag("without_header"),
+        &["without_header"],
+        "header contradicts it",
+    );
+    ignored.when(ignored.has("ssl.mode"), &["ssl_mode"], "ssl.mode is given");
+    let mut found = ignored.found;
+    found.sort_by_key(|(name, _)| *name);
+    found.dedup_by_key(|(name, _)| *name);
+    found.into_iter().map(|(name, reason)| (name.to_owned(), format!("option \"{name}\" is ignored: {reason}"))).collect()
+}

@@ -1,0 +1,264 @@
+//! The options of all connectors, with their types. Redaction and authorization follow from these declarations.
+//!
+//! A name has one type in all connectors, because `CREATE CONNECTION` and `ALTER ... SET` name no connector. The value of an option that is
+//! not declared is never shown: it may be a password under a misspelt name.
+
+use super::urls;
+use crate::catalog::secret_name;
+use OptionType::{Boolean, Duration, File, Integer, Location, Secret, Text, Url};
+use std::borrow::Cow;
+
+/// What is shown in the place of a credential.
+pub const REDACTED: &str = "***";
+
+/// The type of an option's value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OptionType {
+    /// Any text that may be shown.
+    Text,
+    /// A whole number.
+    Integer,
+    /// `true` or `false`.
+    Boolean,
+    /// Such as `10s`.
+    Duration,
+    /// A credential.
+    Secret,
+    /// A URL or host. Its password is a credential, as is each parameter but these.
+    Url(&'static [&'static str]),
+    /// A local path, or the URL of an object store.
+    Location,
+    /// The path of a file on the server.
+    File,
+}
+
+/// How an option decides who receives the connector's credentials.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Routing {
+    /// Not at all.
+    None,
+    /// It names the server.
+    Address,
+    /// It says how the server's identity is verified.
+    Trust,
+    /// It says how credentials are sent. Its default is the weakest choice.
+    Transport,
+}
+
+/// The declaration of an option.
+#[derive(Clone, Copy, Debug)]
+pub struct OptionDef {
+    /// A name that ends with a dot stands for all that start with it.
+    pub name: &'static str,
+    /// The type of its value.
+    pub value: OptionType,
+    /// See [`Routing`].
+    pub routing: Routing,
+}
+
+const fn option(name: &'static str, value: OptionType) -> OptionDef {
+    OptionDef { name, value, routing: Routing::None }
+}
+
+const fn address(name: &'static str, value: OptionType) -> OptionDef {
+    OptionDef { name, value, routing: Routing::Address }
+}
+
+const fn trust(name: &'static str, value: OptionType) -> OptionDef {
+    OptionDef { name, value, routing: Routing::Trust }
+}
+
+const fn transport(name: &'static str) -> OptionDef {
+    OptionDef { name, value: Text, routing: Routing::Transport }
+}
+
+const PLAIN_URL: OptionType = Url(&[]);
+
+/// The parameters of an object store's URL that may be shown.
+const STORE_PARAMETERS: &[&str] = &["region", "endpoint", "anonymous", "virtual_host_style"];
+
+const COMMON: &[OptionDef] = &[
+    option("connector", Text),
+    option("connection", Text),
+    option("source_rate_limit", Integer),
+    option("sink_rate_limit", Integer),
+    option("paused", Boolean),
+    option("on_error", Text),
+    option("type", Text),
+    option("primary_key", Text),
+    option("force_append_only", Boolean),
+    option("timeout", Duration),
+    option("timezone", Text),
+    option("watermark.", Text),
+    option("retention_seconds", Integer),
+    option("parallelism", Integer),
+    option("table.id", Integer),
+    option("table.columns", Text),
+];
+
+const ENCODINGS: &[OptionDef] = &[
+    option("header", Boolean),
+    option("without_header", Boolean),
+    option("delimiter", Text),
+    option("quote", Text),
+    option("null", Text),
+    option("skip_lines", Integer),
+    option("escape_formulas", Boolean),
+    option("encoding", Text),
+    option("timestamp.unit", Text),
+    option("time.unit", Text),
+    option("decimal.handling.mode", Text),
+    option("binary.handling.mode", Text),
+    option("unavailable.value.placeholder", Text),
+    option("key.format", Text),
+    option("message", Text),
+    option("auto.register.schemas", Boolean),
+    option("schema.location", File),
+    address("schema.registry", PLAIN_URL),
+    option("schema.registry.username", Text),
+    option("schema.registry.password", Secret),
+];
+
+const FILES: &[OptionDef] = &[
+    option("path", Location),
+    option("mode", Text),
+    option("poll_interval", Duration),
+    option("settle", Duration),
+    option("bounded", Boolean),
+    option("max_record_bytes", Integer),
+    option("max_decompressed_bytes", Integer),
+    option("partition_by", Text),
+    option("path_partition_prefix", Text),
+    option("max_row_count", Integer),
+    option("rollover_seconds", Integer),
+    option("fs.path", Location),
+    option("s3.bucket_name", Text),
+    option("s3.path", Text),
+    option("s3.region_name", Text),
+    address("s3.endpoint_url", PLAIN_URL),
+    option("s3.credentials.access", Secret),
+    option("s3.credentials.secret", Secret),
+];
+
+const KAFKA: &[OptionDef] = &[
+    option("topic", Text),
+    option("topic.create", Boolean),
+    option("topic.partitions", Integer),
+    option("topic.replication.factor", Integer),
+    option("exactly_once", Boolean),
+    option("include.", Text),
+    option("scan.startup.mode", Text),
+    option("scan.startup.timestamp.millis", Integer),
+    option("scan.startup.offsets", Text),
+    address("properties.bootstrap.server", PLAIN_URL),
+    option("properties.group.id", Text),
+    option("properties.client.id", Text),
+    option("properties.message.max.bytes", Integer),
+    transport("properties.security.protocol"),
+    transport("properties.sasl.mechanism"),
+    option("properties.sasl.username", Text),
+    option("properties.sasl.password", Secret),
+    trust("properties.ssl.ca.location", File),
+    trust("properties.ssl.endpoint.identification.algorithm", Text),
+    option("properties.ssl.certificate.location", File),
+    option("properties.ssl.key.location", File),
+    option("properties.ssl.key.password", Secret),
+];
+
+const DATABASES: &[OptionDef] = &[
+    address("host", PLAIN_URL),
+    address("hostname", PLAIN_URL),
+    address("port", Integer),
+    address("jdbc.url", Url(&["user", "sslmode", "sslrootcert", "currentschema"])),
+    option("user", Text),
+    option("username", Text),
+    option("password", Secret),
+    trust("ssl.mode", Text),
+    trust("ssl_mode", Text),
+    trust("ssl.root.cert", File),
+    option("database", Text),
+    option("database.name", Text),
+    option("schema", Text),
+    option("schema.name", Text),
+    option("table", Text),
+    option("table.name", Text),
+    option("progress.table", Text),
+    option("create_table_if_not_exists", Boolean),
+    option("transactional", Boolean),
+    option("auto.schema.change", Boolean),
+    option("slot.name", Text),
+    option("publication.name", Text),
+    option("publication.create.enable", Boolean),
+    option("server.id", Integer),
+    option("backfill.parallelism", Integer),
+    option("snapshot", Boolean),
+    option("snapshot.batch_size", Integer),
+    option("snapshot.request", Text),
+];
+
+const HTTP: &[OptionDef] = &[
+    address("url", PLAIN_URL),
+    option("http.header.", Secret),
+    option("batch.rows", Integer),
+    option("signature.secret", Secret),
+    option("signature.header", Text),
+    option("signature.prefix", Text),
+    option("signature.algorithm", Text),
+];
+
+const REDIS: &[OptionDef] = &[
+    address("redis.url", PLAIN_URL),
+    option("redis.password", Secret),
+    option("ttl", Duration),
+    option("redis_value_type", Text),
+    option("key_format", Text),
+    option("field_format", Text),
+    option("value_format", Text),
+];
+
+const GENERATORS: &[OptionDef] =
+    &[option("datagen.", Integer), option("fields.", Text), option("nexmark.", Text), option("preload.", Text)];
+
+/// Of `openai_embedding()`, besides `connection`, `user` and `timeout`.
+const EMBEDDINGS: &[OptionDef] = &[
+    address("api_base", PLAIN_URL),
+    option("api_key", Secret),
+    option("api_key_secret", Text),
+    option("model", Text),
+    option("dimensions", Integer),
+    option("org_id", Text),
+    option("project_id", Text),
+    option("batch_size", Integer),
+    option("requests_per_minute", Integer),
+];
+
+/// All declarations.
+pub fn all() -> impl Iterator<Item = &'static OptionDef> {
+    [COMMON, ENCODINGS, FILES, KAFKA, DATABASES, HTTP, REDIS, GENERATORS, EMBEDDINGS].into_iter().flatten()
+}
+
+/// The declaration of an option.
+pub fn find(name: &str) -> Option<&'static OptionDef> {
+    all().find(|option| option.name == name || option.name.ends_with('.') && name.starts_with(option.name))
+}
+
+/// Where the credentials are in an option's value: ascending byte ranges. The name of a secret is none.
+pub fn credentials(name: &str, value: &str) -> Vec<std::ops::Range<usize>> {
+    let is_remote = || value.split_once("://").is_some_and(|(scheme, _)| !matches!(scheme, "fs" | "file"));
+    match find(name).map(|option| option.value) {
+        _ if value.is_empty() || secret_name(value).is_some() => Vec::new(),
+        None | Some(Secret) => vec![0..value.len()],
+        Some(Url(public)) => urls::credentials(value, public),
+        Some(Location | File) if is_remote() => urls::credentials(value, STORE_PARAMETERS),
+        Some(Text | Integer | Boolean | Duration | Location | File) => Vec::new(),
+    }
+}
+
+/// An option's value as it may be shown.
+pub fn redacted<'a>(name: &str, value: &'a str) -> Cow<'a, str> {
+    let mut shown = Cow::Borrowed(value);
+    for range in credentials(name, value).into_iter().rev() {
+        shown.to_mut().replace_range(range, REDACTED);
+    }
+    shown
+}

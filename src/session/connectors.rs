@@ -1,0 +1,125 @@
+//! The one place where a connector gets its secrets and is authorized: when it is created or altered, and each time it opens.
+//!
+//! The checks are made on the resolved options, with the privileges that the relation's owner has at that moment.
+
+use crate::draft::SessionCatalog;
+use crate::frontend::Frontend;
+use eddyline_connect::access::Access;
+use eddyline_connect::{Endpoint, Owner, Redactor, Vault};
+use eddyline_protocol::{Catalog, ConnectorSpec, Frontiers, Relation, RelationKind};
+use eddyline_serving::ClusterView;
+use eddyline_types::{ObjectId, Result};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// A connector that may be opened.
+pub struct Authorized {
+    /// With the values of its secrets.
+    pub spec: ConnectorSpec,
+    /// Keeps its credentials out of errors.
+    pub redactor: Redactor,
+}
+
+/// See the module's documentation.
+pub struct Authorizer<'a> {
+    /// Opens secrets.
+    pub vault: &'a Vault,
+    /// What the server's settings allow.
+    pub access: &'a Access,
+    /// Has the secrets and the privileges.
+    pub catalog: &'a Catalog,
+}
+
+impl Authorizer<'_> {
+    /// The connector of a relation.
+    pub fn connector(&self, relation: &Relation, spec: &ConnectorSpec) -> Result<Authorized> {
+        self.altered(relation, spec, None)
+    }
+
+    /// The same for a connector that had other options before.
+    pub(crate) fn altered(
+        &self,
+        relation: &Relation,
+        spec: &ConnectorSpec,
+        before: Option<&BTreeMap<String, String>>,
+    ) -> Result<Authorized> {
+        let owner = Owner::new(self.catalog, &relation.owner);
+        // The transaction that stages a relation has checked it, perhaps against objects that are not committed yet.
+        if !owner.is_superuser() && !self.catalog.staged.contains_key(&relation.id) {
+            if let Some((connection, own)) = eddyline_sql::connection_of(&relation.definition) {
+                owner.check_connection(spec, &connection, &own, before)?;
+            }
+            owner.check_secrets(spec)?;
+        }
+        self.resolve(&relation.owner, relation.id, spec)
+    }
+
+    /// Reveals the secrets of a connector whose owner may use them, and checks the files and stores that it then names.
+    pub(crate) fn resolve(&self, owner: &str, relation: ObjectId, spec: &ConnectorSpec) -> Result<Authorized> {
+        let revealed = self.vault.reveal(spec, &self.catalog.secrets_of(relation))?;
+        let redactor = Redactor::new(spec, &revealed);
+        redactor.result(self.access.authorize(spec, &revealed, Owner::new(self.catalog, owner)))?;
+        Ok(Authorized { spec: revealed, redactor })
+    }
+
+    /// An endpoint for the embeddings of a view or sink. The call may stand in a view that it reads, which has its own owner's privileges.
+    pub fn endpoint(&self, relation: &Relation, spec: &ConnectorSpec) -> Result<Endpoint> {
+        let check = |of: &Relation| Owner::new(self.catalog, &of.owner).check_endpoint(spec);
+        if !self.catalog.staged.contains_key(&relation.id) && !self.calling_views(relation).into_iter().any(|view| check(view).is_ok()) {
+            check(relation)?;
+        }
+        Endpoint::open(spec, &self.vault.reveal(spec, &self.catalog.secrets_of(relation.id))?)
+    }
+
+    /// The views in a relation's query that may call `openai_embedding()`, themselves or through a function.
+    fn calling_views(&self, relation: &Relation) -> Vec<&Relation> {
+        let inputs =
+            |of: &Relation| of.depends_on.iter().filter_map(|id| self.catalog.relations.get(id)).map(Arc::as_ref).collect::<Vec<_>>();
+        let mut views = BTreeMap::new();
+        let mut open = inputs(relation);
+        while let Some(input) = open.pop() {
+            if input.kind == RelationKind::View && views.insert(input.id, input).is_none() {
+                open.extend(inputs(input));
+            }
+        }
+        let calls = |of: &Relation| eddyline_sql::mentions_embeddings(&of.definition);
+        views
+            .into_values()
+            .filter(|view| calls(view) || inputs(view).into_iter().any(|input| input.function.is_some() && calls(input)))
+            .collect()
+    }
+}
+
+impl Frontend {
+    /// Authorizes connectors by the privileges in a catalog.
+    pub fn authorizer<'a>(&'a self, catalog: &'a Catalog) -> Authorizer<'a> {
+        Authorizer { vault: self.vault(), access: &self.limits().access, catalog }
+    }
+}
+
+/// A session's catalog as the system tables see it: without credentials.
+pub(crate) struct RedactedView {
+    view: Arc<SessionCatalog>,
+    /// The last catalog, and the same redacted.
+    last: Mutex<Option<(Arc<Catalog>, Arc<Catalog>)>>,
+}
+
+impl RedactedView {
+    pub fn of(view: &Arc<SessionCatalog>) -> Arc<Self> {
+        Arc::new(RedactedView { view: view.clone(), last: Mutex::default() })
+    }
+}
+
+impl ClusterView for RedactedView {
+    fn catalog(&self) -> Arc<Catalog> {
+        let catalog = self.view.catalog();
+        let mut last = self.last.lock();
+        last.take_if(|(known, _)| !Arc::ptr_eq(known, &catalog));
+        last.get_or_insert_with(|| (catalog.clone(), Arc::new(eddyline_sql::redacted_catalog(&catalog)))).1.clone()
+    }
+
+    fn frontiers(&self) -> Arc<Frontiers> {
+        self.view.frontiers()
+    }
+}

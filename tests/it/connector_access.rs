@@ -1,0 +1,650 @@
+//! Connectors are authorized each time they open, show no credentials, and warn of options without effect.
+//!
+//! Every address here is that of a mock which the test has started.
+
+use crate::cluster::{Cluster, connect, free_address};
+use crate::harness::{PATIENCE, Server, program, refused, rows, run, tell, until, value};
+use crate::passwords::{login, send};
+use crate::rest::request_with;
+use base64::Engine;
+use eddyline_protocol::connector::options::{self, OptionType};
+use std::io::{Read, Write};
+use std::net::TcpListener;
+use std::path::Path;
+use std::process::{Child, Stdio};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+use tokio_postgres::{AsyncMessage, Client, NoTls};
+
+const MARKER: &str = "Hush5f1c";
+const USER: &str = "CREATE USER u PASSWORD 'u'; CREATE SCHEMA AUTHORIZATION u; GRANT CREATE ON DATABASE dev TO u; \
+                    CREATE TABLE t (id int PRIMARY KEY, body text); INSERT INTO t VALUES (1, 'a'); GRANT SELECT ON t TO u";
+
+/// A server that notes what it receives.
+struct Mock {
+    address: String,
+    received: Arc<Mutex<String>>,
+}
+
+impl Mock {
+    fn start(answer: fn(&str) -> String) -> Mock {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let mock = Mock { address: listener.local_addr().expect("an address").to_string(), received: Arc::default() };
+        let received = mock.received.clone();
+        std::thread::spawn(move || {
+            for mut socket in listener.incoming().flatten() {
+                let received = received.clone();
+                std::thread::spawn(move || {
+                    let mut bytes = vec![0; 1 << 16];
+                    while let Ok(length @ 1..) = socket.read(&mut bytes) {
+                        let request = String::from_utf8_lossy(&bytes[..length]);
+                        received.lock().expect("no panic").push_str(&request);
+                        let _ = socket.write_all(answer(&request).as_bytes());
+                    }
+                });
+            }
+        });
+        mock
+    }
+
+    /// Agrees to every command, and has no keys.
+    fn redis() -> Mock {
+        Mock::start(|request| {
+            let reply = |command: &str| if command.contains("\r\nGET\r\n") { "$-1\r\n" } else { "+OK\r\n" };
+            format!("\r\n{request}").split("\r\n*").skip(1).map(reply).collect()
+        })
+    }
+
+    /// Refuses every request, and repeats its credentials in the reply.
+    fn refusing() -> Mock {
+        Mock::start(|request| {
+            let said = request.lines().find(|line| line.starts_with("authorization: Bearer")).unwrap_or_default();
+            format!("HTTP/1.1 401 Unauthorized\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{said}", said.len())
+        })
+    }
+
+    fn received(&self) -> String {
+        self.received.lock().expect("no panic").clone()
+    }
+
+    async fn wait_for(&self, text: &str) {
+        let deadline = Instant::now() + PATIENCE;
+        while !self.received().contains(text) {
+            assert!(Instant::now() < deadline, "{text} is not in {}", self.received());
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    }
+}
+
+fn write(path: &Path, text: &str) {
+    std::fs::create_dir_all(path.parent().expect("a folder")).expect("a folder");
+    std::fs::write(path, text).expect("written");
+}
+
+async fn denied(client: &Client, sql: &str) -> String {
+    let (state, message) = refused(client, sql).await;
+    assert_eq!(state, "42501", "{sql}: {message}");
+    message
+}
+
+/// Waits until a source or sink says why it does not open.
+async fn shows(client: &Client, table: &str, name: &str, reason: &str) {
+    let sql = format!("SELECT status, last_error FROM eddy_catalog.{table} WHERE name = '{name}'");
+    until(client, &sql, |rows| rows.iter().any(|row| row[0] == "retrying" && row[1].contains(reason))).await;
+}
+
+/// The root of `dir` is outside the server's `--file-roots`.
+async fn changed_secrets_are_checked_again(root: &Client, dir: &Path) {
+    let store = Mock::refusing();
+    write(&dir.join("open/a.csv"), "line\nopen\n");
+    write(&dir.join("shut/a.csv"), "line\nshut\n");
+    let dir = dir.display();
+    run(root, USER).await;
+    run(root, &format!("CREATE SECRET source AS '{dir}/open/*.csv'; CREATE SECRET target AS '{dir}/open/out/'")).await;
+    run(root, "CREATE TABLE lines (line text) WITH (connector = 'file', path = SECRET source) FORMAT PLAIN ENCODE CSV").await;
+    run(root, "CREATE SINK copy FROM lines WITH (connector = 'file', path = SECRET target, force_append_only = 'true', rollover_seconds = 0) FORMAT PLAIN ENCODE JSON").await;
+    until(root, "SELECT line FROM lines", |rows| rows == [["open"]]).await;
+    let reopen = async || {
+        for statement in ["TABLE lines PAUSE", "SINK copy PAUSE"] {
+            run(root, &format!("ALTER {statement}")).await;
+        }
+        // Another limit, so that the options differ even if a node misses the pause.
+        for statement in
+            ["TABLE lines SET source_rate_limit = 1000", "SINK copy SET sink_rate_limit = 1000", "TABLE lines RESUME", "SINK copy RESUME"]
+        {
+            run(root, &format!("ALTER {statement}")).await;
+        }
+    };
+
+    run(root, &format!("ALTER SECRET source AS '{dir}/shut/*.csv'; ALTER SECRET target AS '{dir}/shut/out/'")).await;
+    reopen().await;
+    shows(root, "sources", "lines", "in none of the folders").await;
+    shows(root, "sinks", "copy", "in none of the folders").await;
+
+    // The owner's privileges are those of now, and a refused connector keeps asking.
+    run(root, "ALTER TABLE lines OWNER TO u").await;
+    shows(root, "sources", "lines", "permission denied for secret source").await;
+    run(root, &format!("GRANT USAGE ON SECRET source TO u; ALTER SECRET source AS '{dir}/open/*.csv'")).await;
+    shows(root, "sources", "lines", "the server's own access").await;
+    run(root, &format!("ALTER SECRET source AS 's3://b/*.csv?anonymous=true&endpoint=http://{}'", store.address)).await;
+    shows(root, "sources", "lines", "not among those that users may read").await;
+    assert_eq!(store.received(), "");
+
+    write(Path::new(&format!("{dir}/open/b.csv")), "line\nlater\n");
+    run(root, &format!("ALTER SECRET source AS '{dir}/open/*.csv'; ALTER TABLE lines OWNER TO root")).await;
+    until(root, "SELECT line FROM lines ORDER BY 1", |rows| rows == [["later"], ["open"]]).await;
+    until(root, "SELECT DISTINCT status FROM eddy_catalog.sources WHERE name = 'lines'", |rows| rows == [["running"]]).await;
+    assert!(!Path::new(&format!("{dir}/shut/out")).exists());
+}
+
+#[tokio::test]
+async fn a_connector_is_authorized_each_time_it_opens() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let server = Server::start_with(&dir.path().join("data"), &["--file-roots", &dir.path().join("open").display().to_string()], &[]);
+    changed_secrets_are_checked_again(&server.connect().await, dir.path()).await;
+}
+
+#[tokio::test]
+async fn a_connector_is_authorized_on_a_cluster() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let cluster = Cluster::new(dir.path(), 1);
+    let _metas = cluster.start_metas();
+    let roots = dir.path().join("open").display().to_string();
+    let start =
+        |name, roles| Cluster::await_ready(cluster.spawn_command(program(), name, roles, &free_address(), &["--file-roots", &roots]));
+    let nodes = [start("one", "compute,compactor"), start("two", "compute"), start("front", "frontend")];
+    changed_secrets_are_checked_again(&connect(&nodes[2]).await, dir.path()).await;
+}
+
+#[tokio::test]
+async fn every_file_that_an_option_names_follows_the_file_rules() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let at = |name: &str| dir.path().join(name).display().to_string();
+    let schema = r#"{"type": "record", "name": "r", "fields": [{"name": "a", "type": "int"}]}"#;
+    write(&dir.path().join("shut/r.avsc"), schema);
+    write(&dir.path().join("open/r.avsc"), schema);
+    write(&dir.path().join("shut/m.proto"), "syntax = \"proto3\"; message M { int32 a = 1; }");
+    write(&dir.path().join("open/n.proto"), "syntax = \"proto3\"; import \"shut/m.proto\"; message N { M m = 1; }");
+    std::fs::File::create(at("open/huge.avsc")).and_then(|file| file.set_len(4 << 30)).expect("a sparse file");
+    let server = Server::start_with(&dir.path().join("data"), &["--file-roots", &at("open")], &[]);
+    let root = server.connect().await;
+    run(&root, USER).await;
+    let user = login(&server, "u", "u").await.expect("u");
+    let other = Mock::refusing();
+    let (host, port) = other.address.split_once(':').expect("an address");
+    let kafka = format!("connector = 'kafka', topic = 't', properties.bootstrap.server = '{}'", other.address);
+    let statements = |option: &str, path: &str| match option {
+        "schema.location" => ["SOURCE u.s (a int)", "SOURCE u.s (*)", "SINK u.s AS SELECT 1 AS a"]
+            .map(|what| format!("CREATE {what} WITH ({kafka}) FORMAT PLAIN ENCODE AVRO (schema.location = '{path}')"))
+            .to_vec(),
+        "ssl.root.cert" => vec![
+            format!(
+                "CREATE SOURCE u.s WITH (connector = 'postgres-cdc', hostname = '{host}', port = {port}, username = 'a', database.name = 'd', \
+                 ssl.mode = 'verify-full', ssl.root.cert = '{path}')"
+            ),
+            format!(
+                "CREATE SINK u.s FROM t WITH (connector = 'jdbc', table.name = 't', type = 'upsert', primary_key = 'id', \
+                 jdbc.url = 'jdbc:postgresql://{host}:{port}/d?user=a&sslmode=verify-full&sslrootcert={path}')"
+            ),
+        ],
+        _ => vec![format!("CREATE SOURCE u.s (a int) WITH ({kafka}, {option} = '{path}') FORMAT PLAIN ENCODE JSON")],
+    };
+    for option in options::all().filter(|option| option.value == OptionType::File) {
+        for sql in statements(option.name, &at("shut/r.avsc")) {
+            assert!(denied(&root, &sql).await.contains("none of the folders"));
+        }
+        for sql in statements(option.name, &at("open/r.avsc")) {
+            assert!(denied(&user, &sql).await.contains("the server's own access"));
+        }
+        for sql in statements(option.name, &at("open/huge.avsc")) {
+            assert_eq!(refused(&root, &sql).await.0, "53200", "{sql}");
+        }
+    }
+    denied(&root, &format!("CREATE SOURCE s (*) WITH ({kafka}) FORMAT PLAIN ENCODE PROTOBUF (schema.location = '{}')", at("open/n.proto")))
+        .await;
+    assert_eq!(other.received(), "");
+
+    let endless = Mock::start(|_| format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{}", 4u64 << 30, " ".repeat(17 << 20)));
+    let sql = format!("CREATE SOURCE s (*) WITH ({kafka}) FORMAT PLAIN ENCODE AVRO (schema.registry = 'http://{}')", endless.address);
+    assert_eq!(refused(&root, &sql).await.0, "53200");
+}
+
+#[tokio::test]
+async fn wildcards_follow_no_link_out_and_enter_no_folder_with_an_underscore() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let open = dir.path().join("open");
+    for (name, n) in [("open/in/a.json", 1), ("open/in/_temporary/0/a.json", 1), ("open/in/_k=1/b.json", 2), ("open/c", 3), ("shut/d", 4)] {
+        write(&dir.path().join(name), &format!("{{\"n\": {n}}}\n"));
+    }
+    std::os::unix::fs::symlink(open.join("c"), open.join("in/inside.json")).expect("a link");
+    std::os::unix::fs::symlink(dir.path().join("shut/d"), open.join("in/away.json")).expect("a link");
+    let open = open.display().to_string();
+    let server = Server::start_with(&dir.path().join("data"), &["--file-roots", &open], &[]);
+    let root = server.connect().await;
+    let table = |name: &str, path: &str| {
+        format!(
+            "CREATE TABLE {name} (n int) APPEND ONLY WITH (connector = 'file', path = '{open}/{path}', poll_interval = '20ms') FORMAT PLAIN ENCODE JSON"
+        )
+    };
+    run(&root, &table("numbers", "in/**/*.json")).await;
+    run(
+        &root,
+        &format!(
+            "CREATE SINK s FROM numbers WITH (connector = 'file', path = '{open}/out/', rollover_seconds = 0) FORMAT PLAIN ENCODE JSON"
+        ),
+    )
+    .await;
+    run(&root, &table("again", "out/**")).await;
+    until(&root, "SELECT n FROM again ORDER BY n", |rows| rows == [["1"], ["2"], ["3"]]).await;
+    write(&dir.path().join("open/in/z.json"), "{\"n\": 5}\n");
+    until(&root, "SELECT n FROM again ORDER BY n", |rows| rows == [["1"], ["2"], ["3"], ["5"]]).await;
+    let errors = until(&root, "SELECT source_position::text, sqlstate FROM eddy_catalog.errors", |rows| !rows.is_empty()).await;
+    assert!(errors.len() == 1 && errors[0][0].contains("away.json") && errors[0][1] == "42501", "{errors:?}");
+}
+
+#[tokio::test]
+async fn the_region_and_the_bucket_do_not_choose_the_host() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (store, other) = (Mock::refusing(), Mock::refusing());
+    let server = Server::start_with(dir.path(), &["--store-endpoints", &format!("http://{}", store.address)], &[]);
+    run(&server.connect().await, USER).await;
+    let user = login(&server, "u", "u").await.expect("u");
+    let port = other.address.split_once(':').expect("an address").1;
+    for path in [
+        format!("s3://b/a.csv?anonymous=true&region=x@{}/", other.address),
+        format!("s3://localhost:{port}#/a.csv?anonymous=true&virtual_host_style=true&endpoint=http://{}", store.address),
+    ] {
+        let sql = format!("CREATE TABLE u.s (a int) WITH (connector = 'file', path = '{path}') FORMAT PLAIN ENCODE CSV");
+        assert_eq!(refused(&user, &sql).await.0, "22023", "{path}");
+    }
+    let sql = format!(
+        "CREATE SINK u.s AS SELECT 1 AS a WITH (connector = 's3', s3.bucket_name = 'b', s3.region_name = 'x@{}/', \
+         s3.credentials.access = 'a', s3.credentials.secret = 'b') FORMAT PLAIN ENCODE JSON",
+        other.address
+    );
+    assert_eq!(refused(&user, &sql).await.0, "22023");
+    assert_eq!(other.received(), "");
+}
+
+#[tokio::test]
+async fn the_credentials_of_a_connection_stay_with_its_address() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let server = Server::start(dir.path());
+    let root = server.connect().await;
+    run(&root, &format!("{USER}; CREATE SECRET word AS '{MARKER}'")).await;
+    let user = login(&server, "u", "u").await.expect("u");
+    let (home, away) = (Mock::redis(), Mock::redis());
+    let (host, port) = away.address.split_once(':').expect("an address");
+    let moved = format!("redis.url = 'redis://{}'", away.address);
+    for (name, password) in [("inline", format!("'{MARKER}'")), ("sealed", "SECRET word".to_owned())] {
+        let connections = [
+            (name.to_owned(), format!("redis.url = 'redis://{}', redis.password = {password}", home.address)),
+            (format!("{name}_http"), format!("url = 'http://{}', http.header.authorization = {password}", home.address)),
+            (
+                format!("{name}_sql"),
+                format!("host = '{host}', port = {}, user = 'a', password = {password}", &home.address[host.len() + 1..]),
+            ),
+            (format!("{name}_kafka"), format!("properties.bootstrap.server = '{}', properties.sasl.password = {password}", home.address)),
+        ];
+        for (name, options) in connections {
+            run(&root, &format!("CREATE CONNECTION {name} WITH ({options}); GRANT USAGE ON CONNECTION {name} TO u")).await;
+        }
+        let sink = |options: &str| format!("CREATE SINK u.{name} FROM t WITH (primary_key = 'id', {options})");
+        for options in [
+            format!("connector = 'redis', type = 'upsert', connection = {name}, {moved}"),
+            format!("connector = 'http', type = 'debezium', connection = {name}_http, url = 'http://{}'", away.address),
+            format!("connector = 'postgres', type = 'upsert', connection = {name}_sql, database = 'd', table = 't', port = {port}"),
+            format!(
+                "connector = 'kafka', type = 'upsert', connection = {name}_kafka, topic = 't', properties.bootstrap.server = '{host}:{port}'"
+            ),
+        ] {
+            assert!(denied(&user, &sink(&options)).await.contains("stays with its address"));
+        }
+        run(&user, &sink(&format!("connector = 'redis', type = 'upsert', connection = {name}, ttl = '1h'"))).await;
+        denied(&user, &format!("ALTER SINK u.{name} SET ({moved})")).await;
+
+        run(&root, &format!("REVOKE USAGE ON CONNECTION {name} FROM u")).await;
+        run(&user, &format!("ALTER SINK u.{name} SET sink_rate_limit = 100")).await;
+        shows(&user, "sinks", name, "permission denied for connection").await;
+        // Neither does it help that the connection is gone, or that the user makes one of its name.
+        run(&root, &format!("DROP CONNECTION {name}")).await;
+        run(&user, &format!("CREATE CONNECTION {name} WITH ({moved})")).await;
+        denied(&user, &format!("ALTER SINK u.{name} SET ({moved})")).await;
+        run(&user, &format!("ALTER SINK u.{name} SET ({moved}, redis.password = 'own-{name}')")).await;
+        away.wait_for(&format!("own-{name}")).await;
+    }
+    assert!(home.received().contains(MARKER) && !away.received().contains(MARKER));
+}
+
+#[tokio::test]
+async fn embeddings_are_authorized_each_time_they_open() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let server = Server::start(dir.path());
+    let root = server.connect().await;
+    let model = Mock::refusing();
+    run(&root, &format!("{USER}; CREATE SECRET word AS '{MARKER}'")).await;
+    run(&root, &format!("CREATE CONNECTION model WITH (api_base = 'http://{}', model = 'm', api_key = SECRET word)", model.address)).await;
+    let query = "SELECT id, openai_embedding('{\"connection\": \"model\"}', body) AS v FROM t";
+    run(&root, &format!("CREATE VIEW lent AS {query}; GRANT SELECT ON lent TO u; GRANT USAGE ON CONNECTION model TO u")).await;
+    let user = login(&server, "u", "u").await.expect("u");
+    run(&user, &format!("CREATE MATERIALIZED VIEW u.own AS {query}")).await;
+    let reason = |name: &str| format!("SELECT reason FROM eddy_catalog.jobs WHERE name = '{name}'");
+    until(&user, &reason("own"), |rows| rows[0][0].contains("401")).await;
+    run(&root, "REVOKE USAGE ON CONNECTION model FROM u").await;
+    until(&user, &reason("own"), |rows| rows[0][0].contains("permission denied")).await;
+    // A view calls with its owner's privileges.
+    run(&user, "CREATE MATERIALIZED VIEW u.borrowed AS SELECT * FROM lent").await;
+    until(&user, &reason("borrowed"), |rows| rows[0][0].contains("401")).await;
+}
+
+/// A server whose log is a file.
+struct Logged {
+    child: Child,
+    pg: String,
+    http: String,
+}
+
+impl Logged {
+    fn start(dir: &Path) -> Logged {
+        let (pg, http) = (free_address(), free_address());
+        let log = std::fs::File::create(dir.join("log")).expect("a file");
+        let mut command = program();
+        command.args(["standalone", "--pg-listen", &pg, "--http-listen", &http, "--log", "debug", "--data-dir"]).arg(dir.join("data"));
+        Logged { child: command.stdout(Stdio::null()).stderr(log).spawn().expect("the binary starts"), pg, http }
+    }
+
+    fn url(&self, user: &str) -> String {
+        format!("postgres://{user}:{user}@{}/dev", self.pg)
+    }
+
+    async fn connect(&self, user: &str) -> Client {
+        let deadline = Instant::now() + PATIENCE;
+        loop {
+            match tokio_postgres::connect(&self.url(user), NoTls).await {
+                Ok((client, connection)) => {
+                    tokio::spawn(connection);
+                    return client;
+                }
+                Err(error) => assert!(Instant::now() < deadline, "{error}"),
+            }
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    }
+
+    fn request(&self, user: &str, path: &str, sql: Option<&str>) -> String {
+        let credentials = format!("Basic {}", base64::engine::general_purpose::STANDARD.encode(format!("{user}:{user}")));
+        let body = sql.map(|sql| serde_json::json!({ "sql": sql }));
+        request_with(&self.http, if sql.is_some() { "POST" } else { "GET" }, path, &[("authorization", &credentials)], body.as_ref()).body
+    }
+}
+
+impl Drop for Logged {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+/// Fails if a text has the marker: as text, or as the digits of its bytes.
+fn assert_clean(what: &str, text: &str) {
+    let decimal = MARKER.bytes().map(|byte| byte.to_string()).collect::<Vec<_>>();
+    let hexadecimal: String = MARKER.bytes().map(|byte| format!("{byte:02x}")).collect();
+    let text = text.to_lowercase();
+    for form in [MARKER.to_lowercase(), hexadecimal, decimal.join(","), decimal.join(", ")] {
+        let found = text.find(&form).map(|at| &text[text.floor_char_boundary(at.saturating_sub(300))..at + form.len()]);
+        assert!(found.is_none(), "{what} shows a credential: {found:?}");
+    }
+}
+
+/// The rows or the error of a statement.
+async fn answer(client: &Client, sql: &str) -> String {
+    match client.simple_query(sql).await {
+        Ok(messages) => {
+            let cells = |row: &tokio_postgres::SimpleQueryRow| (0..row.len()).filter_map(|at| row.get(at)).collect::<Vec<_>>().join("|");
+            let found = messages.iter().filter_map(|message| match message {
+                tokio_postgres::SimpleQueryMessage::Row(row) => Some(cells(row)),
+                _ => None,
+            });
+            found.collect::<Vec<_>>().join("\n")
+        }
+        Err(error) => format!("{} {:?}", tell(&error), error.as_db_error().and_then(|error| error.hint())),
+    }
+}
+
+/// Each declared option that can hold a credential, with values that do.
+fn marked_options(address: &str) -> Vec<(String, String)> {
+    let values = |of: OptionType| match of {
+        OptionType::Secret => vec![MARKER.to_owned()],
+        OptionType::Url(_) => vec![format!("x://a:{MARKER}@{address}/?token={MARKER}")],
+        OptionType::Location => vec![format!("s3://b/?endpoint=http://{address}&secret_access_key={MARKER}&session_token={MARKER}")],
+        OptionType::Text | OptionType::Integer | OptionType::Boolean | OptionType::Duration | OptionType::File => Vec::new(),
+    };
+    let name = |name: &str| if name.ends_with('.') { format!("{name}x") } else { name.to_owned() };
+    let declared = options::all().flat_map(|option| values(option.value).into_iter().map(move |value| (name(option.name), value)));
+    declared.chain([("pasword".to_owned(), MARKER.to_owned())]).collect()
+}
+
+#[tokio::test]
+async fn no_credential_is_shown_anywhere() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let server = Logged::start(dir.path());
+    let root = server.connect("root").await;
+    run(&root, &format!("{USER}; ALTER USER root PASSWORD 'root'; CREATE USER other PASSWORD '{MARKER}'")).await;
+    let user = server.connect("u").await;
+    let (web, redis) = (Mock::refusing(), Mock::redis());
+    let url = format!("http://a:{MARKER}@{}/in?token={MARKER}", web.address);
+    let model = format!("{{\"api_base\": \"http://{}\", \"model\": \"m\", \"api_key\": \"{MARKER}\"}}", web.address);
+    let relations = [
+        (
+            "SINK",
+            "web",
+            format!(
+                "AS SELECT * FROM t WHERE id > 0 WITH (connector = 'http', type = 'debezium', url = '{url}', http.header.x = '{MARKER}', signature.secret = '{MARKER}')"
+            ),
+        ),
+        ("SINK", "sealed", "FROM t WITH (connector = 'http', type = 'debezium', url = SECRET address)".to_owned()),
+        (
+            "SINK",
+            "cache",
+            format!(
+                "FROM t WITH (connector = 'redis', type = 'upsert', primary_key = 'id', redis.url = 'redis://a:{MARKER}@{}')",
+                redis.address
+            ),
+        ),
+        (
+            "SOURCE",
+            "bucket",
+            format!(
+                "(a int) WITH (connector = 'file', path = 's3://b/*?endpoint=http://{}&access_key_id={MARKER}&secret_access_key={MARKER}&session_token={MARKER}') FORMAT PLAIN ENCODE CSV",
+                web.address
+            ),
+        ),
+        ("MATERIALIZED VIEW", "from_bucket", "AS SELECT * FROM bucket".to_owned()),
+        ("TABLE", "hook", format!("(a int) WITH (connector = 'webhook', signature.header = 'x', signature.secret = $${MARKER}$$)")),
+        ("VIEW", "plain", format!("AS SELECT openai_embedding('{model}', 'a') AS v")),
+        ("MATERIALIZED VIEW", "embedded", format!("AS SELECT id, openai_embedding('{model}', body) AS v FROM t")),
+        ("MATERIALIZED VIEW", "connected", "AS SELECT id, openai_embedding('{\"connection\": \"model\"}', body) AS v FROM t".to_owned()),
+    ];
+    run(&root, &format!("CREATE SECRET address AS '{url}'")).await;
+    run(&root, &format!("CREATE CONNECTION model WITH (api_base = 'http://{}', model = 'm', api_key = '{MARKER}')", web.address)).await;
+    run(&root, &format!("CREATE FUNCTION embed(text) RETURNS vector LANGUAGE sql AS $$ SELECT openai_embedding('{model}', $1) $$")).await;
+    for (kind, name, rest) in &relations {
+        run(&root, &format!("CREATE {kind} {name} {rest}")).await;
+    }
+    run(&root, &format!("ALTER SINK cache SET redis.password TO '{MARKER}'")).await;
+    run(&root, "GRANT SELECT ON ALL TABLES IN SCHEMA public TO u; GRANT USAGE ON CONNECTION model TO u").await;
+    until(&root, "SELECT count(last_error) FROM eddy_catalog.sinks WHERE name IN ('web', 'sealed')", |rows| rows == [["2"]]).await;
+    until(&root, "SELECT count(reason) FROM eddy_catalog.jobs WHERE name IN ('from_bucket', 'embedded', 'connected')", |rows| {
+        rows == [["3"]]
+    })
+    .await;
+    assert!(web.received().contains(MARKER) && redis.received().contains(MARKER), "the credentials are in use");
+
+    // The answers to statements that have credentials themselves. They also go to the audit log.
+    for (at, (name, value)) in marked_options(&web.address).iter().enumerate() {
+        for sql in [
+            format!("CREATE CONNECTION c{at} WITH ({name} = '{value}')"),
+            format!("CREATE SOURCE u.s (a int) WITH (connector = 'datagen') FORMAT PLAIN ENCODE JSON ({name} = E'{value}')"),
+            format!("ALTER SINK cache SET {name} TO '{value}'"),
+            format!("EXPLAIN CREATE SINK s FROM t WITH (connector = 'blackhole', {name} = '{value}')"),
+            format!("CREATE SINK s FROM t WITH ({name} '{value}')"),
+            format!("SELECT 1; CRATE SINK s FROM t WITH (connector = 'http', {name} = '{value}"),
+        ] {
+            assert_clean(&sql, &answer(&user, &sql).await);
+            assert_clean(&sql, &server.request("u", "/v1/sql", Some(&sql)));
+        }
+    }
+    let registry = format!(
+        "CREATE SOURCE u.s (*) WITH (connector = 'kafka', topic = 't', properties.bootstrap.server = '{}') FORMAT PLAIN ENCODE AVRO (schema.registry = '{url}')",
+        web.address
+    );
+    let mut statements = vec![registry];
+    let call = "openai_embedding('{\"connection\": \"model\"}', body)";
+    for query in [
+        "SELECT * FROM plain".to_owned(),
+        "SELECT embed('a')".to_owned(),
+        format!("SELECT {call} FROM t"),
+        format!("SELECT {call} FROM (VALUES ('a')) v (body)"),
+        format!("SELECT id FROM t WHERE vector_norm({call}) > 0"),
+        format!("SELECT count({call}) FROM t GROUP BY {call} ORDER BY {call}"),
+        format!("SELECT id, {call} <-> '[1]' FROM t ORDER BY 2 LIMIT 1"),
+    ] {
+        let forms = [
+            "",
+            "EXPLAIN",
+            "EXPLAIN (FORMAT JSON)",
+            "EXPLAIN ANALYZE",
+            "EXPLAIN CREATE MATERIALIZED VIEW u.v AS",
+            "EXPLAIN CREATE TABLE u.v AS",
+        ];
+        statements.extend(forms.map(|form| format!("{form} {query}")));
+    }
+    statements.extend([format!("EXPLAIN UPDATE t SET body = {call}::text"), format!("EXPLAIN DELETE FROM t WHERE {call} IS NULL")]);
+    statements.extend(relations.iter().map(|(kind, name, _)| format!("SHOW CREATE {kind} {name}")));
+    statements.push("EXPLAIN ANALYZE MATERIALIZED VIEW embedded".into());
+    statements.push("SELECT pg_get_viewdef(oid) FROM pg_class WHERE relkind IN ('v', 'm')".into());
+    statements.push("SELECT pg_get_functiondef(oid) FROM pg_proc WHERE proname = 'embed'".into());
+    let tables = "SELECT table_schema || '.' || table_name FROM information_schema.tables WHERE table_schema NOT IN ('public', 'u')";
+    let more = [
+        "pg_views",
+        "pg_matviews",
+        "pg_proc",
+        "pg_foreign_table",
+        "pg_stat_activity",
+        "information_schema.views",
+        "information_schema.routines",
+    ];
+    statements
+        .extend(rows(&root, tables).await.concat().iter().map(String::as_str).chain(more).map(|table| format!("SELECT * FROM {table}")));
+    // It stays this session's last statement.
+    let idle = server.connect("u").await;
+    run(&idle, &format!("CREATE CONNECTION idle WITH (password = '{MARKER}')")).await;
+    for (name, client) in [("u", &user), ("root", &root)] {
+        for sql in &statements {
+            assert_clean(sql, &answer(client, sql).await);
+        }
+        let families =
+            ["tables", "sources", "sinks", "views", "jobs", "errors", "tables/hook", "sources/bucket", "sinks/web", "views/embedded"];
+        for path in families.map(|family| format!("/v1/{family}")).iter().map(String::as_str).chain(["/metrics"]) {
+            assert_clean(path, &server.request(name, path, None));
+        }
+        let file = dir.path().join("diagnosis.json");
+        let done = program().args(["ctl", "diagnose"]).arg(&file).args(["--url", &server.url(name), "--http", &server.http]).output();
+        assert!(done.expect("it runs").status.success());
+        assert_clean("the diagnosis", &std::fs::read_to_string(file).expect("written"));
+    }
+    let log = std::fs::read_to_string(dir.path().join("log")).expect("a log");
+    assert!(log.contains("ALTER SINK cache SET redis.password TO '***'"), "statements are logged");
+    assert_clean("the log", &log);
+    let shown = answer(&root, "SHOW CREATE SINK web").await;
+    assert!(shown.contains(&format!("url = 'http://a:***@{}/in?token=***'", web.address)), "{shown}");
+}
+
+#[tokio::test]
+async fn a_query_is_stored_as_written() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let server = Server::start(dir.path());
+    let root = server.connect().await;
+    let table = "CREATE TABLE t (is_secret boolean, password text CHECK (password = 'a'))";
+    let sink = "CREATE SINK s AS SELECT * FROM t WHERE is_secret = false AND password = 'a' WITH (connector = 'blackhole')";
+    run(&root, &format!("{table}; {sink}")).await;
+    assert_eq!(rows(&root, "SHOW CREATE TABLE t").await[0][1], table);
+    assert_eq!(rows(&root, "SHOW CREATE SINK s").await[0][1], sink);
+    run(&root, "ALTER TABLE t RENAME TO other").await;
+}
+
+#[tokio::test]
+async fn an_option_without_effect_raises_a_warning() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let server = Server::start(&dir.path().join("data"));
+    let (client, mut connection) = tokio_postgres::connect(&format!("postgres://root@{}/dev", server.pg), NoTls).await.expect("connects");
+    let warnings = Arc::new(Mutex::new(Vec::new()));
+    let noted = warnings.clone();
+    tokio::spawn(async move {
+        while let Some(Ok(message)) = std::future::poll_fn(|cx| connection.poll_message(cx)).await {
+            if let AsyncMessage::Notice(notice) = message {
+                noted.lock().expect("no panic").push(format!("{} {}", notice.severity(), notice.message()));
+            }
+        }
+    });
+    let folder = dir.path().join("files").display().to_string();
+    for (sql, ignored) in [
+        ("CREATE TABLE a (n int) APPEND ONLY WITH (connector = 'webhook') FORMAT PLAIN ENCODE JSON (time.unit = 'seconds')", vec![]),
+        (
+            "CREATE TABLE b (n int) WITH (connector = 'webhook', signature.prefix = 'x') FORMAT PLAIN ENCODE JSON (strict = 'true')",
+            vec!["signature.prefix", "strict"],
+        ),
+        ("ALTER TABLE b SET source_rate_limit = 1", vec!["source_rate_limit"]),
+        (
+            "CREATE SOURCE c (id bigint) WITH (connector = 'nexmark', nexmark.table.type = 'person') FORMAT PLAIN ENCODE CSV (quote = 'x')",
+            vec!["quote"],
+        ),
+        (
+            &format!(
+                "CREATE SOURCE d (n int) WITH (connector = 'file', path = '{folder}/', mode = 'append', settle = '1s') FORMAT PLAIN ENCODE CSV"
+            ),
+            vec!["settle"],
+        ),
+        (
+            &format!(
+                "CREATE SINK e FROM a WITH (connector = 'file', path = '{folder}/', primary_key = 'n', force_append_only = 'yes') FORMAT PLAIN ENCODE JSON"
+            ),
+            vec!["force_append_only", "primary_key"],
+        ),
+        ("CREATE SINK f FROM a WITH (connector = 'blackhole', sink_rate_limit = 1)", vec!["sink_rate_limit"]),
+    ] {
+        run(&client, sql).await;
+        let said = std::mem::take(&mut *warnings.lock().expect("no panic"));
+        let fits = |(said, name): (&String, &&str)| said.starts_with(&format!("WARNING option \"{name}\" is ignored"));
+        assert!(said.len() == ignored.len() && said.iter().zip(&ignored).all(fits), "{sql}: {said:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_webhook_table_with_one_jsonb_column_stores_the_body() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let server = Server::start(dir.path());
+    let root = server.connect().await;
+    run(&root, "CREATE TABLE wh (data JSONB) WITH (connector = 'webhook')").await;
+    run(&root, "CREATE TABLE stamped (at timestamptz DEFAULT now(), kind text DEFAULT 'none', data JSONB) WITH (connector = 'webhook')")
+        .await;
+    for (body, stored) in [
+        (r#"{"a":1}"#, r#"{"a": 1}"#),
+        ("{}", "{}"),
+        (r#"{"data":{"b":2},"a":1}"#, r#"{"b": 2}"#),
+        (r#"{"Data":3}"#, "3"),
+        (r#"[{"a":1},2]"#, r#"[{"a": 1}, 2]"#),
+        (r#"[{"data":1},{"a":1}]"#, r#"1 | {"a": 1}"#),
+        (r#""text""#, r#""text""#),
+    ] {
+        for table in ["wh", "stamped"] {
+            let answer = send(&server, &format!("/v1/webhooks/{table}"), "", body).await;
+            assert!(answer.starts_with("HTTP/1.1 200"), "{body}: {answer}");
+            assert_eq!(value(&root, &format!("SELECT string_agg(data::text, ' | ' ORDER BY data) FROM {table}")).await, stored);
+            run(&root, &format!("DELETE FROM {table}")).await;
+        }
+    }
+    assert!(send(&server, "/v1/webhooks/wh", "", r#"{"a":"#).await.starts_with("HTTP/1.1 400"));
+    send(&server, "/v1/webhooks/stamped", "", r#"{"kind":"push"}"#).await;
+    assert_eq!(rows(&root, "SELECT kind, data, at IS NULL FROM stamped").await, [["push", r#"{"kind": "push"}"#, "f"]]);
+}
