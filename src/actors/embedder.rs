@@ -5,7 +5,7 @@ use eddyline_connect::{Answer, Endpoint, with_hint};
 use eddyline_env::clock::{self, Instant};
 use eddyline_operators::EmbeddingQueue;
 use eddyline_operators::models::embedding_queue::Digest;
-use eddyline_protocol::{ConnectorSpec, Fragment, NodeKind};
+use eddyline_protocol::{ConnectorSpec, Fragment, JobStatus, NodeKind};
 use eddyline_types::{Error, JobId, ObjectId, OperatorId, Result};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -45,7 +45,18 @@ impl Embedder {
         each.unzip()
     }
 
+    /// Until all inputs are loaded, a row may pass a join or a filter that excludes it in the end. Its text must not be sent.
+    async fn wait_for_backfill(&self) {
+        let mut catalog = self.hub.config().catalog.clone();
+        // An error means that the node is stopping.
+        if catalog.wait_for(|catalog| catalog.jobs.get(&self.job).is_some_and(|job| job.status != JobStatus::Creating)).await.is_ok() {
+            self.queue.open();
+            self.hub.wake(self.job, None);
+        }
+    }
+
     pub async fn run(mut self) {
+        self.wait_for_backfill().await;
         let batch_size = Endpoint::batch_size(&self.spec);
         loop {
             // Texts gather while the rate limit holds the next request back.

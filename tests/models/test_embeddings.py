@@ -127,3 +127,79 @@ def test_the_retrieval_example_finds_an_edit(cleaned, server):
             until(lambda topic=topic: client.execute("SELECT count(embedding) FROM passages JOIN documents USING (id) WHERE body LIKE %s", [f"%{topic}"]).fetchone(), (1,))
             assert client.execute(question, [topic]).fetchone() == (title,)
             print(f"found after {time.monotonic() - start:.3f} s")
+
+
+def create_notes(server):
+    server.run("CREATE TABLE notes (id int PRIMARY KEY, is_public boolean, title text, body text, stored vector(8))")
+    server.run("CREATE TABLE hidden (id int PRIMARY KEY)", "INSERT INTO hidden VALUES (2), (3)")
+    stored = "'[1,1,1,1,1,1,1,1]'"
+    server.run(f"INSERT INTO notes VALUES (1, true, NULL, 'public', NULL), (2, false, 'title', 'private', {stored}), (3, NULL, 'title', 'unknown', {stored})")
+
+
+CONDITIONAL_VIEWS = [
+    ("CASE WHEN is_public THEN {body} END FROM notes", {"public"}),
+    ("CASE WHEN is_public IS NOT TRUE THEN stored ELSE {body} END FROM notes", {"public"}),
+    ("CASE id WHEN 2 THEN stored WHEN 1 THEN {body} END FROM notes", {"public"}),
+    ("CASE WHEN id > 1 THEN 0 WHEN vector_dims({body}) = 8 THEN 1 END FROM notes", {"public"}),
+    ("CASE WHEN id <> 2 THEN CASE WHEN 1 / (id - 2) < 0 THEN {body} END END FROM notes", {"public"}),
+    ("CASE WHEN is_public THEN vector_dims({body}) = 8 ELSE false END FROM notes", {"public"}),
+    ("CASE WHEN is_public THEN {body} END, CASE WHEN id = 3 THEN {body} END AS other FROM notes", {"public", "unknown"}),
+    ("coalesce(stored, {body}) FROM notes", {"public"}),
+    ("coalesce({title}, {body}) FROM notes", {"public", "title"}),
+    ("id::text::int = 1 AND vector_dims({body}) = 8 FROM notes", {"public"}),
+    ("id > 1 OR vector_dims({body}) = 8 FROM notes", {"public"}),
+    ("v FROM (SELECT id, is_public, {body} AS v FROM notes) n WHERE is_public", {"public"}),
+    ("CASE WHEN is_public THEN v END FROM (SELECT id, is_public, {body} AS v FROM notes) n", {"public"}),
+    ("CASE WHEN is_public THEN (SELECT {body}) END FROM notes", {"public"}),
+    ("CASE WHEN is_public THEN (SELECT {body} FROM notes WHERE id = n.id) END FROM notes n", {"public"}),
+    ("(SELECT {body}::vector(8) FROM notes WHERE id >= n.id ORDER BY id LIMIT 1) FROM notes n WHERE is_public", {"public"}),
+    ("{body} FROM notes WHERE id NOT IN (SELECT id FROM hidden)", {"public"}),
+]
+
+
+def test_a_view_sends_only_the_texts_that_sql_evaluates(server, model):
+    create_notes(server)
+    for number, (query, expected) in enumerate(CONDITIONAL_VIEWS):
+        calls = {column: f"openai_embedding({model.options(user=str(number))}, {column})" for column in ("title", "body")}
+        server.run(f"CREATE MATERIALIZED VIEW v{number} (id, result) AS SELECT id, {query.format(**calls)}")
+        server.expect(f"SELECT result IS NOT NULL AND result::text <> 'false' FROM v{number} WHERE id = 1", [("t",)])
+    sent = lambda number: sorted(text for request in model.requests if request["user"] == str(number) for text in request["input"])
+    until(lambda: all(set(sent(number)) >= expected for number, (_, expected) in enumerate(CONDITIONAL_VIEWS)), True)
+    assert {query: sent(number) for number, (query, _) in enumerate(CONDITIONAL_VIEWS)} == {query: sorted(texts) for query, texts in CONDITIONAL_VIEWS}
+    assert server.rows("SELECT message FROM eddy_catalog.errors") == []
+    server.run("UPDATE notes SET is_public = NOT is_public")
+    server.expect("SELECT id FROM v0 WHERE result IS NOT NULL", [("2",)])
+
+
+def test_a_new_view_sends_nothing_before_its_filter_is_loaded(server, model):
+    server.kill()
+    server.start(EDDYLINE_BACKFILL_ROWS="16")
+    create_notes(server)
+    server.run("INSERT INTO notes (id, body) SELECT n * 500, 'private' FROM generate_series(1, 40) n", "INSERT INTO hidden SELECT generate_series(4, 20000)")
+    query = f"SELECT id, openai_embedding({model.options()}, body) AS v FROM notes n WHERE NOT EXISTS (SELECT FROM hidden h WHERE h.id = n.id)"
+    server.run(f"CREATE MATERIALIZED VIEW embedded AS {query}")
+    server.expect("SELECT id FROM embedded WHERE v IS NOT NULL", [("1",)])
+    assert model.texts() == ["public"]
+
+
+def test_a_query_sends_only_the_texts_that_sql_evaluates(server, model):
+    create_notes(server)
+    first, second = (f"openai_embedding({model.options()}, %({name})s::text)" for name in ("first", "second"))
+    for query, sent_if_true, sent_if_false in [
+        (f"SELECT CASE WHEN %(flag)s THEN {first} END", ["a"], []),
+        (f"SELECT CASE WHEN %(flag)s THEN {first} ELSE {second} END", ["a"], ["b"]),
+        (f"SELECT CASE WHEN id = 1 AND %(flag)s THEN {first} END FROM notes WHERE id = 1", ["a"], []),
+        (f"SELECT CASE WHEN %(flag)s THEN (SELECT {first}) END", ["a"], []),
+        (f"SELECT coalesce(CASE WHEN %(flag)s THEN {first} END, {second})", ["a"], ["b"]),
+        (f"SELECT %(flag)s AND vector_dims({first}) = 8", ["a"], []),
+        (f"SELECT %(flag)s OR vector_dims({first}) = 8", [], ["a"]),
+        (f"SELECT {first} WHERE %(flag)s", ["a"], []),
+        (f"SELECT stored <-> {first} FROM notes WHERE %(flag)s AND id = 2 ORDER BY 1", ["a"], []),
+    ]:
+        for flag, expected in [(True, sent_if_true), (False, sent_if_false)]:
+            model.requests.clear()
+            rows = server.connection.execute(query, {"flag": flag, "first": "a", "second": "b"}).fetchall()
+            assert model.texts() == expected, query
+            assert not expected or rows[0][0], query
+    generated = f"CREATE TABLE t (is_public boolean, body text, v vector AS CASE WHEN is_public THEN openai_embedding({model.options()}, body) END)"
+    assert server.refusal(generated)[0] == "0A000"

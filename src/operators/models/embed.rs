@@ -108,16 +108,20 @@ impl Embed {
     }
 
     fn reads_backlog(&self) -> bool {
-        (self.backlog.is_some() || self.needs_pass) && self.asked.len() < MAX_ASKED / 2 && self.asked_bytes < MAX_ASKED_BYTES / 2
+        self.queue.is_open()
+            && (self.backlog.is_some() || self.needs_pass)
+            && self.asked.len() < MAX_ASKED / 2
+            && self.asked_bytes < MAX_ASKED_BYTES / 2
     }
 
     fn ask<'t>(&mut self, texts: impl IntoIterator<Item = (Digest, &'t str)>) {
         let mut new = Vec::new();
+        let is_open = self.queue.is_open();
         for (digest, text) in texts {
             if self.asked.contains_key(&digest) {
                 continue;
             }
-            if self.asked.len() >= MAX_ASKED || self.asked_bytes >= MAX_ASKED_BYTES {
+            if !is_open || self.asked.len() >= MAX_ASKED || self.asked_bytes >= MAX_ASKED_BYTES {
                 self.needs_pass = true;
                 break;
             }

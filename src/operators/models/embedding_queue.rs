@@ -17,12 +17,22 @@ struct Shared {
     wanted: VecDeque<(Digest, String)>,
     answers: Vec<(Digest, Result<Vec<f32>>)>,
     outage: Option<String>,
+    is_open: bool,
     waker: Option<Waker>,
 }
 
 impl EmbeddingQueue {
     fn shared(&self) -> MutexGuard<'_, Shared> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Lets the operator ask for texts from now on.
+    pub fn open(&self) {
+        self.shared().is_open = true;
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        self.shared().is_open
     }
 
     pub(super) fn ask(&self, texts: Vec<(Digest, String)>) {

@@ -17,7 +17,7 @@ pub(super) async fn with_embeddings(
 ) -> Result<Vec<ArrayRef>> {
     let mut parameters = given.to_vec();
     for call in &select.embeddings {
-        let texts = call.text.evaluate(&[], 1, given)?;
+        let texts = call.text.evaluate(&[], 1, &parameters)?;
         let mut found = None;
         if let Some(text) = texts.is_valid(0).then(|| texts.as_string::<i32>().value(0)).filter(|text| !text.is_empty()) {
             let endpoint = Endpoint::open(&call.endpoint, &session.with_secrets(&call.endpoint)?)?;

@@ -4,11 +4,9 @@ use super::fragment::{Builder, Job, Open, view_job};
 use super::lower::{expression, filter_plan, project_plan};
 use super::plan::{Dist, Op, StreamPlan, column_expr};
 use crate::bind::ddl::index_methods::dimensions;
-use crate::bind::expr::embeddings::{as_call, endpoint_of};
+use crate::bind::expr::embeddings::{Calls, endpoint_of, replace_calls};
 use arrow::datatypes::{DataType, Field};
-use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, DFSchema};
-use datafusion::error::DataFusionError;
 use datafusion::logical_expr::{Expr as Logical, lit};
 use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::walk::Walk;
@@ -18,6 +16,7 @@ use eddyline_protocol::constraint::IndexMethod;
 use eddyline_protocol::plan::{EmbedNode, HistoryNode, SegmentHead, VectorIndexNode};
 use eddyline_protocol::{ConnectorSpec, NodeKind, Relation};
 use eddyline_types::{Error, Result, vector};
+use std::collections::BTreeMap;
 
 /// See the nodes of these names.
 #[derive(Clone, Debug)]
@@ -78,34 +77,44 @@ pub(super) fn history(rows: StreamPlan, mut wanted: Vec<usize>) -> Result<Stream
 /// Computes the calls of `openai_embedding()` in some expressions below them, and makes the expressions read those columns.
 /// Returns the plan with the names of its columns.
 pub(super) fn embed(mut input: StreamPlan, schema: &DFSchema, exprs: &mut [Logical]) -> Result<(StreamPlan, DFSchema)> {
-    let mut calls: Vec<Logical> = Vec::new();
     let name = |at: usize| format!("eddy_column_{at}");
+    let column = |at: usize| Logical::Column(Column::new_unqualified(name(at)));
     let width = input.schema.len();
+    let mut calls = Calls::default();
+    // Each call adds a column for its text and one for its vector.
+    let mut added: BTreeMap<usize, [Logical; 2]> = BTreeMap::new();
+    let mut replace = |call: Logical, conditions: &[Logical]| {
+        let mut settled = Vec::new();
+        for condition in conditions {
+            // A vector is NULL while it waits for the endpoint, and that decides nothing.
+            let read = added.values().filter(|[_, vector]| condition.has(|part| part == vector)).cloned();
+            settled.extend(read.map(|[text, vector]| vector.is_not_null().or(text.not_eq(lit("")).is_not_true())));
+            settled.push(condition.clone());
+        }
+        let reads_results = settled.len() > conditions.len();
+        let at = calls.add(call, settled, reads_results);
+        Ok(added.entry(at).or_insert_with(|| [column(width + 2 * at), column(width + 2 * at + 1)])[1].clone())
+    };
     for expr in exprs {
-        let replaced = expr.clone().map_up(|part| {
-            let Some(call) = as_call(&part) else { return Ok(Transformed::no(part)) };
-            if call[1].column_refs().iter().any(|column| !schema.has_column(column)) {
-                return Err(DataFusionError::External(Box::new(Error::unsupported("openai_embedding() of an embedding is not supported"))));
-            }
-            let at = calls.iter().position(|known| *known == part).unwrap_or(calls.len());
-            calls.extend((at == calls.len()).then_some(part));
-            // Each call adds a column for its text and one for its vector.
-            Ok(Transformed::yes(Logical::Column(Column::new_unqualified(name(width + 2 * at + 1)))))
-        });
-        *expr = replaced.map_err(from_datafusion)?.data;
+        *expr = replace_calls(std::mem::take(expr), &[], &mut replace).map_err(from_datafusion)?;
     }
-    for [options, text] in calls.iter().filter_map(as_call) {
+    let extended = |input: &StreamPlan| {
+        let added = input.schema.iter().enumerate().skip(schema.fields().len()).map(|(at, field)| field.clone().with_name(name(at)));
+        DFSchema::from_unqualified_fields(added.collect(), Default::default())
+            .and_then(|added| schema.join(&added))
+            .map_err(from_datafusion)
+    };
+    for (options, text) in calls.texts() {
         let (count, mut fields) = (input.schema.len(), input.schema.clone());
         let own = fields.iter().enumerate().map(|(at, field)| column_expr(at, field));
-        let exprs = own.chain([expression(text, schema)]).collect::<Result<_>>()?;
+        let exprs = own.chain([expression(&text, &extended(&input)?)]).collect::<Result<_>>()?;
         fields.push(Field::new("_text", DataType::Utf8, true));
         let texts = project_plan(input, exprs, (0..count).map(Some).chain([None]).collect(), fields, false)?;
         input = ModelOp::Embed { text: count, endpoint: endpoint_of(options)? }
             .above(texts, [Field::new("_embedding", vector::data_type(), true)]);
     }
-    let added = input.schema.iter().enumerate().skip(schema.fields().len()).map(|(at, field)| field.clone().with_name(name(at)));
-    let schema = DFSchema::from_unqualified_fields(added.collect(), Default::default()).and_then(|added| schema.join(&added));
-    Ok((input, schema.map_err(from_datafusion)?))
+    let schema = extended(&input)?;
+    Ok((input, schema))
 }
 
 impl Builder {

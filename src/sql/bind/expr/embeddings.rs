@@ -1,6 +1,12 @@
 //! `openai_embedding(options, text)`. A view computes it in an operator of its own. In a query it becomes a parameter, which the session
 //! fills before the query runs.
 
+mod conditions;
+mod subqueries;
+
+pub(crate) use conditions::{Calls, replace_calls};
+pub(crate) use subqueries::lift_calls;
+
 use super::literals::parameter;
 use super::{Typed, constant};
 use crate::bind::ddl::objects::with_connection;
@@ -8,9 +14,10 @@ use crate::bind::query::QueryBinder;
 use crate::statement::QueryEmbedding;
 use arrow::datatypes::DataType;
 use datafusion::common::ScalarValue;
-use datafusion::common::tree_node::Transformed;
+use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::error::DataFusionError;
-use datafusion::logical_expr::{Expr, LogicalPlan, lit};
+use datafusion::logical_expr::utils::split_conjunction;
+use datafusion::logical_expr::{Expr, LogicalPlan, Volatility, lit};
 use eddyline_expr::direct::Formula;
 use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::functions::EMBEDDING;
@@ -69,27 +76,68 @@ impl QueryBinder<'_> {
 
 /// Replaces each call in a query by a parameter behind those that it has.
 pub(crate) fn as_parameters(plan: LogicalPlan, parameters: &[DataType]) -> Result<(LogicalPlan, Vec<QueryEmbedding>)> {
-    let mut has_calls = false;
-    crate::bind::plans::visit_plan(&plan, &mut |part| has_calls |= as_call(part).is_some());
-    if !has_calls {
+    if !conditions::plan_has_call(&plan) {
         return Ok((plan, Vec::new()));
     }
-    let (mut calls, mut embeddings) = (Vec::new(), Vec::new());
-    let mut replace = |part: Expr| {
-        let Some([options, text]) = as_call(&part) else { return Ok(Transformed::no(part)) };
-        let at = calls.iter().position(|known| *known == part).unwrap_or(calls.len());
-        if at == calls.len() {
-            let per_row =
-                |_| Error::unsupported("openai_embedding() of a column in a query is not supported").with_hint("Use a materialized view.");
-            embeddings.push(QueryEmbedding {
-                endpoint: endpoint_of(options)?,
-                text: Arc::new(Formula::new(text, parameters, &|_| None).map_err(per_row)?),
-            });
-            calls.push(part);
-        }
-        Ok(Transformed::yes(parameter(&format!("${}", parameters.len() + at + 1), Some(vector::data_type())).expr))
+    let mut replacer = QueryCalls { calls: Calls::default(), given: parameters.len(), types: parameters.to_vec() };
+    let plan = replacer.replace_in_plan(plan, &[]).map_err(from_datafusion)?;
+    let per_row =
+        |_| Error::unsupported("openai_embedding() of a column in a query is not supported").with_hint("Use a materialized view.");
+    let embedding = |(options, text): (&Expr, Expr)| {
+        Ok(QueryEmbedding {
+            endpoint: endpoint_of(options)?,
+            text: Arc::new(Formula::new(&text, &replacer.types, &|_| None).map_err(per_row)?),
+        })
     };
-    let external = |error: Error| DataFusionError::External(Box::new(error));
-    let plan = plan.map_all_up(|node| node.map_own(|expr| expr.map_up(|part| replace(part).map_err(external)))).map_err(from_datafusion)?;
-    Ok((plan.data, embeddings))
+    Ok((plan, replacer.calls.texts().map(embedding).collect::<Result<_>>()?))
+}
+
+/// The calls of a query so far.
+struct QueryCalls {
+    calls: Calls,
+    /// How many parameters the statement has.
+    given: usize,
+    /// Of those, and of one for each call.
+    types: Vec<DataType>,
+}
+
+/// The conditions that all input rows of a node have met, and its own if it is a filter.
+fn filters(plan: &LogicalPlan) -> Vec<Expr> {
+    let passes_rows = |input: &&LogicalPlan| {
+        use LogicalPlan::{Filter, Limit, Projection, Sort, SubqueryAlias, Window};
+        matches!(input, Filter(_) | Limit(_) | Projection(_) | Sort(_) | SubqueryAlias(_) | Window(_))
+    };
+    let chain =
+        std::iter::successors(Some(plan), |plan| if let [only] = plan.inputs()[..] { Some(only).filter(passes_rows) } else { None });
+    let predicates = chain.filter_map(|plan| if let LogicalPlan::Filter(filter) = plan { Some(&filter.predicate) } else { None });
+    predicates.flat_map(split_conjunction).filter(|condition| !conditions::has_call(condition)).cloned().collect()
+}
+
+impl QueryCalls {
+    fn replace_in_plan(&mut self, plan: LogicalPlan, outer: &[Expr]) -> Result<LogicalPlan, DataFusionError> {
+        let conditions = [outer, &filters(&plan)].concat();
+        let plan = plan.map_children(|input| self.replace_in_plan(input, &conditions).map(Transformed::yes))?.data;
+        let mut replace = |part: Expr, conditions: &[Expr]| self.replace(part, conditions);
+        Ok(plan.map_own(|expr| replace_calls(expr, &conditions, &mut replace).map(Transformed::yes))?.data)
+    }
+
+    /// Whether a condition has one value that can be computed before the query runs.
+    fn is_known(&self, condition: &Expr) -> bool {
+        let varies = |part: &Expr| matches!(part, Expr::ScalarFunction(call) if call.func.signature().volatility != Volatility::Immutable);
+        !condition.has(varies) && Formula::new(condition, &self.types, &|_| None).is_ok()
+    }
+
+    fn replace(&mut self, part: Expr, conditions: &[Expr]) -> Result<Expr, DataFusionError> {
+        if let Expr::ScalarSubquery(scalar) = &part {
+            let plan = self.replace_in_plan(LogicalPlan::clone(&scalar.subquery), conditions)?;
+            return Ok(Expr::ScalarSubquery(scalar.with_plan(Arc::new(plan))));
+        }
+        let known: Vec<Expr> = conditions.iter().flat_map(split_conjunction).filter(|part| self.is_known(part)).cloned().collect();
+        let is_result =
+            |part: &Expr| matches!(part, Expr::Placeholder(p) if p.id[1..].parse().is_ok_and(|number: usize| number > self.given));
+        let reads_results = known.iter().any(|condition| condition.has(is_result));
+        let number = self.given + self.calls.add(part, known, reads_results) + 1;
+        self.types.resize(self.types.len().max(number), vector::data_type());
+        Ok(parameter(&format!("${number}"), Some(vector::data_type())).expr)
+    }
 }
