@@ -56,6 +56,11 @@ impl AvroReader {
         self.schema.root.records().any(|record| self.bindings[record].0.source_of(column).is_some())
     }
 
+    /// The fields of its records.
+    pub fn field_names(&self) -> Vec<&str> {
+        self.schema.root.records().flat_map(|record| &self.schema.records[record].fields).map(|field| field.name.as_str()).collect()
+    }
+
     /// A message without the header of the single-object encoding, if it has one.
     pub(crate) fn single_object<'a>(&self, message: &'a [u8]) -> Result<&'a [u8]> {
         let Some(([0xc3, 1, named @ ..], body)) = message.split_first_chunk::<10>() else { return Ok(message) };
@@ -100,6 +105,7 @@ impl<'a> AvroRecord<'a> {
             let names: Vec<&str> = record.fields.iter().map(|field| field.name.as_str()).collect();
             return Err(crate::decoder::no_column(&format!("the Avro record {}", record.name), &names));
         }
+        row.note_schema(record.fields.iter().map(|field| field.name.as_str()), binding);
         for (field, uses) in record.fields.iter().zip(&binding.0) {
             match uses.as_slice() {
                 [only] if only.path.is_empty() && row.wants(only.column) => cursor.set(&field.of, only.column, row)?,

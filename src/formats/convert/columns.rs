@@ -4,7 +4,8 @@
 //! nothing can leak into the next one.
 
 use super::fields::is_same_folded;
-use super::{Column, Datum, FieldUse, Problem};
+use super::missing::{ColumnUse, FieldSample};
+use super::{Binding, Column, Datum, FieldUse, Problem};
 use crate::debezium::Placeholder;
 use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
 use arrow::datatypes::SchemaRef;
@@ -34,10 +35,15 @@ struct Slot {
     default: Option<DefaultValues>,
     /// Values of the default that are not used yet, as text.
     unused: Vec<Option<String>>,
+    /// Records of the [`FieldSample`] that had no field for it.
+    absent: u64,
+    /// The schema of one of them had an optional field for it.
+    is_declared: bool,
 }
 
 impl Slot {
     fn push_default(&mut self) -> Result<()> {
+        self.absent += 1;
         let Some(default) = &self.default else { return self.column.push_null() };
         if self.unused.is_empty() {
             let values = default(DEFAULT_ROWS)?;
@@ -58,6 +64,7 @@ pub struct Columns {
     rows: usize,
     /// Empty while all rows are [`action::PUT`].
     actions: Vec<i64>,
+    sample: FieldSample,
 }
 
 impl Columns {
@@ -69,6 +76,8 @@ impl Columns {
             kept_bit: 0,
             default: defaults.get(&of.name).cloned(),
             unused: Vec::new(),
+            absent: 0,
+            is_declared: false,
         };
         Columns {
             schema: schema_of(definitions),
@@ -77,6 +86,7 @@ impl Columns {
             has_paths: definitions.iter().any(|of| of.name.contains('.')),
             rows: 0,
             actions: Vec::new(),
+            sample: FieldSample::default(),
         }
     }
 
@@ -102,8 +112,9 @@ impl Columns {
     /// Appends the row that `fill` gives values, or nothing if it fails. Columns without a value get their default.
     #[inline]
     pub fn append<E: From<Problem>>(&mut self, fill: impl FnOnce(&mut Row<'_>) -> Result<(), E>) -> Result<(), E> {
-        let Columns { slots, names, has_paths, rows, .. } = self;
-        let mut row = Row { slots, names, has_paths: *has_paths, index: *rows, action: action::PUT, only_key: false, placeholder: None };
+        let Columns { slots, names, has_paths, rows, sample, .. } = self;
+        let mut row =
+            Row { slots, names, sample, has_paths: *has_paths, index: *rows, action: action::PUT, only_key: false, placeholder: None };
         let filled = fill(&mut row).and_then(|()| Ok(row.complete()?));
         let action = row.action;
         if filled.is_err() {
@@ -116,6 +127,18 @@ impl Columns {
         }
         self.rows += 1;
         Ok(())
+    }
+
+    /// What the records since the last call had, and what they gave each column that records fill.
+    pub(super) fn take_field_sample(&mut self) -> (FieldSample, Vec<ColumnUse<'_>>) {
+        let sample = std::mem::take(&mut self.sample);
+        let uses = self.slots.iter_mut().zip(&self.names).filter_map(|(slot, name)| {
+            let is_filled = std::mem::take(&mut slot.absent) < sample.records;
+            let is_declared = std::mem::take(&mut slot.is_declared);
+            Some(ColumnUse { name: name.as_deref()?, is_filled: is_filled || is_declared, has_default: slot.default.is_some() })
+        });
+        let uses = uses.collect();
+        (sample, uses)
     }
 
     /// Keeps so many rows.
@@ -155,6 +178,7 @@ impl Columns {
 pub struct Row<'a> {
     slots: &'a mut [Slot],
     names: &'a [Option<String>],
+    sample: &'a mut FieldSample,
     has_paths: bool,
     index: usize,
     action: i64,
@@ -207,6 +231,30 @@ impl<'a> Row<'a> {
             let is_same = |known: &String| if is_ascii { known.eq_ignore_ascii_case(name) } else { is_same_folded(name, known) };
             Some((self.names.iter().position(|known| known.as_ref().is_some_and(is_same))?, false))
         })
+    }
+
+    /// Takes note of a field that no column reads. Its path is `prefix` and `name`.
+    #[inline]
+    pub(crate) fn note_unused(&mut self, prefix: &str, name: &str) {
+        match prefix {
+            _ if self.only_key || !self.sample.is_due() => {}
+            "" => self.sample.note_unused(name),
+            _ => self.sample.note_unused(&format!("{prefix}{name}")),
+        }
+    }
+
+    /// Takes note of the fields of the record's schema.
+    #[inline]
+    pub(crate) fn note_schema<'f>(&mut self, fields: impl Iterator<Item = &'f str>, binding: &Binding) {
+        if self.only_key || !self.sample.is_due() {
+            return;
+        }
+        for (name, uses) in fields.zip(&binding.0) {
+            if uses.is_empty() {
+                self.sample.note_unused(name);
+            }
+            uses.iter().filter(|one| one.path.is_empty()).for_each(|one| self.slots[one.column].is_declared = true);
+        }
     }
 
     /// Gives a column its value by one of [`Column`]'s methods.
@@ -326,6 +374,7 @@ impl<'a> Row<'a> {
 
     #[inline]
     fn complete(&mut self) -> Result<(), Problem> {
+        self.sample.records += u64::from(!matches!(self.action, action::DELETE | action::TRUNCATE));
         for slot in self.slots.iter_mut().filter(|slot| slot.column.len() == self.index) {
             match self.action {
                 action::DELETE if slot.is_key => slot.column.push_null().map_err(|error| slot.column.problem(error))?,

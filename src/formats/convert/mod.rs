@@ -4,7 +4,8 @@
 //! or not at all.
 //!
 //! Reading order: `datum` (outside values), `column` (the rules), `nested` (arrays, maps and structs), `document` (values as JSON),
-//! `columns` (rows), `fields` (which field fills which column), [`from_arrow`], `values` (buffers), `fast` (shortcuts for common text).
+//! `columns` (rows), `fields` (which field fills which column), `missing` (columns that none fills),
+//! [`from_arrow`], `values` (buffers), `fast` (shortcuts for common text).
 
 mod column;
 mod columns;
@@ -13,6 +14,7 @@ mod document;
 mod fast;
 mod fields;
 pub mod from_arrow;
+mod missing;
 mod nested;
 #[cfg(test)]
 mod tests;
@@ -22,6 +24,7 @@ pub use column::Column;
 pub use columns::{Columns, DefaultValues, Defaults, Row};
 pub use datum::{Datum, MICROS_PER_DAY, Ticks};
 pub use fields::{Binding, FieldUse, match_name};
+pub use missing::MissingColumns;
 pub use values::{of_micros, timestamps};
 
 use eddyline_types::Error;

@@ -152,6 +152,8 @@ impl JsonRecord<'_> {
                     }
                     _ => self.set(row, at, value, declared)?,
                 }
+            } else {
+                row.note_unused(prefix, &key);
             }
             if row.has_paths() { self.below(row, &format!("{prefix}{key}."), value, declared) } else { Ok(()) }
         })

@@ -106,6 +106,7 @@ impl ProtobufReader {
             let names: Vec<&str> = message.fields.iter().map(|field| field.name.as_str()).collect();
             return Err(crate::decoder::no_column(&format!("the Protobuf message {}", message.name), &names));
         }
+        row.note_schema(message.fields.iter().map(|field| field.name.as_str()), &plan.binding);
         let mut parts = Parts::new();
         while !rest.is_empty() {
             let (number, raw) = wire::field(&mut rest).map_err(of_record)?;
