@@ -14,8 +14,8 @@ use crate::message::{Input, Issued};
 use eddyline_env::{clock, failpoint};
 use eddyline_operators::InletEvent;
 use eddyline_operators::time::splits::STATEMENTS;
-use eddyline_protocol::watermark::{ReadProgress, Watermark};
-use eddyline_protocol::{Barrier, Edge, Mutation};
+use eddyline_protocol::watermark::{ReadProgress, Watermark, WatermarkEffect};
+use eddyline_protocol::{Barrier, Edge, ErrorRecord, Mutation};
 use eddyline_types::{Chunk, Epoch, JobId, Result, ShardId};
 use futures::StreamExt;
 use std::sync::Arc;
@@ -258,7 +258,11 @@ impl Task {
         Ok(())
     }
 
-    async fn statements(&mut self, group: Group) -> Result<(), Failure> {
+    async fn statements(&mut self, mut group: Group) -> Result<(), Failure> {
+        self.chain.observe(InletEvent::Statements(group.watermark));
+        // Like rows, they need a checkpoint.
+        self.entered += group.warnings.len() as u64;
+        self.around.errors.take(&self.identity.head, &mut group.warnings);
         for (level, chunks) in [(0, group.inserts), (self.changes_level, group.changes)] {
             for chunk in chunks.into_iter().filter(|c| !c.is_empty()) {
                 self.enter(chunk.num_rows(), false);
@@ -425,6 +429,8 @@ fn add_queue(task: &Task) {
 struct Group {
     inserts: Vec<Chunk>,
     changes: Vec<Chunk>,
+    watermark: WatermarkEffect,
+    warnings: Vec<ErrorRecord>,
     replies: Vec<oneshot::Sender<Result<Epoch>>>,
     /// Room in the queue, free when the group was consumed.
     _rooms: Vec<tokio::sync::OwnedSemaphorePermit>,
@@ -434,13 +440,14 @@ struct Group {
 fn together(statements: Vec<DmlRequest>) -> Vec<Group> {
     let mut groups: Vec<Group> = Vec::new();
     for DmlRequest { changes, reply, room, .. } in statements {
-        let joins = changes.changes.is_empty() && groups.last().is_some_and(|g| g.changes.is_empty());
+        let joins = changes.changes.is_empty() && groups.last().is_some_and(|g| g.changes.is_empty() && g.watermark == changes.watermark);
         if !joins {
-            groups.push(Group::default());
+            groups.push(Group { watermark: changes.watermark, ..Group::default() });
         }
         let group = groups.last_mut().expect("one was just pushed if there was none");
         group.inserts.extend(changes.inserts);
         group.changes.extend(changes.changes);
+        group.warnings.extend(changes.warnings);
         group.replies.push(reply);
         group._rooms.push(room);
     }

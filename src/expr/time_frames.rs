@@ -40,6 +40,15 @@ pub fn is_time(data_type: &DataType) -> bool {
     matches!(data_type, DataType::Timestamp(..) | DataType::Date32 | DataType::Int16 | DataType::Int32 | DataType::Int64)
 }
 
+/// `-infinity` and `infinity` of a type as [`integers`], if it has them.
+pub fn infinities(data_type: &DataType) -> Option<[i64; 2]> {
+    match data_type {
+        DataType::Timestamp(..) => Some([i64::MIN, i64::MAX]),
+        DataType::Date32 => Some([i32::MIN.into(), i32::MAX.into()]),
+        _ => None,
+    }
+}
+
 /// Times as the integers that they are stored as.
 pub fn integers(times: &ArrayRef) -> Result<Int64Array, ArrowError> {
     Ok(cast(times, &DataType::Int64)?.as_primitive::<Int64Type>().clone())
@@ -83,7 +92,8 @@ impl PartitionEvaluator for TimeFrame {
         match values {
             [value, ..] if rows == 0 => Ok(new_empty_array(value.data_type())),
             [time, gap, is_end] => {
-                let bounds = session_bounds(&integers(time)?, integers(gap)?.value(0), is_end.as_boolean().value(0));
+                let infinite = infinities(time.data_type());
+                let bounds = session_bounds(&integers(time)?, integers(gap)?.value(0), is_end.as_boolean().value(0), infinite);
                 Ok(times(&bounds, time.data_type())?)
             }
             [value, is_left] => {
@@ -99,10 +109,11 @@ impl PartitionEvaluator for TimeFrame {
     }
 }
 
-/// A session ends one gap after its last row, and a row at that very time starts the next one.
-fn session_bounds(times: &Int64Array, gap: i64, is_end: bool) -> Int64Array {
+/// A session ends one gap after its last row, and a row at that very time starts the next one. An infinite time stays infinite.
+fn session_bounds(times: &Int64Array, gap: i64, is_end: bool, infinite: Option<[i64; 2]>) -> Int64Array {
     let times: Vec<Option<i64>> = times.iter().collect();
     let sessions = times.chunk_by(|a, b| a.zip(*b).is_some_and(|(a, b)| b < a.saturating_add(gap)));
-    let bound = |rows: &[Option<i64>]| if is_end { rows[rows.len() - 1].map(|last| last.saturating_add(gap)) } else { rows[0] };
+    let end = |last: i64| if infinite.is_some_and(|infinite| infinite.contains(&last)) { last } else { last.saturating_add(gap) };
+    let bound = |rows: &[Option<i64>]| if is_end { rows[rows.len() - 1].map(end) } else { rows[0] };
     sessions.flat_map(|rows| std::iter::repeat_n(bound(rows), rows.len())).collect()
 }

@@ -74,7 +74,7 @@ enum Span {
 
 impl Span {
     fn of(value: IntervalMonthDayNano) -> Result<Self> {
-        let micros = i64::from(value.days) * DAY + value.nanoseconds / 1000;
+        let micros = fixed_micros(value)?;
         match (i64::from(value.months), micros) {
             (0, micros) if micros > 0 => Ok(Span::Micros(micros)),
             (months, 0) if months > 0 => Ok(Span::Months(months)),
@@ -88,7 +88,7 @@ impl Span {
     /// The last window's start that is not after `at`.
     fn start(self, at: i64) -> Option<i64> {
         match self {
-            Span::Micros(size) => Some(at.div_euclid(size) * size),
+            Span::Micros(size) => at.div_euclid(size).checked_mul(size),
             Span::Months(size) => {
                 let date = time(at)?;
                 let month = i64::from(date.year()) * 12 + i64::from(date.month0()) - 1970 * 12;
@@ -112,6 +112,16 @@ impl Span {
             Span::Months(size) => Some(time(at)?.checked_sub_months(Months::new(size as u32))?.and_utc().timestamp_micros()),
         }
     }
+}
+
+/// The days and smaller units of an interval.
+fn fixed_micros(value: IntervalMonthDayNano) -> Result<i64> {
+    i64::from(value.days).checked_mul(DAY).and_then(|days| days.checked_add(value.nanoseconds / 1000)).ok_or_else(out_of_range)
+}
+
+/// An infinite time is in no window, and no window starts or ends at one.
+fn finite(micros: i64) -> Option<i64> {
+    Some(micros).filter(|micros| !matches!(*micros, i64::MIN | i64::MAX))
 }
 
 fn time(micros: i64) -> Option<NaiveDateTime> {
@@ -138,14 +148,12 @@ impl WindowGrid {
         if offset.months != 0 {
             return Err(external(Error::user(SqlState::INVALID_PARAMETER_VALUE, "the offset of a window cannot have months")));
         }
-        let offset = i64::from(offset.days)
-            .checked_mul(DAY)
-            .and_then(|days| days.checked_add(offset.nanoseconds / 1000))
-            .ok_or_else(out_of_range)?;
+        let offset = fixed_micros(offset)?;
         Ok(match (zone, slide) {
             // Short windows keep their length when clocks change, and a repeated hour gets its own.
             (Some(zone), Span::Micros(..=HOUR)) => {
-                WindowGrid { slide, size, offset: offset - (zone.to_local(ALIGNED_AT) - ALIGNED_AT), zone: None }
+                let offset = offset.checked_sub(zone.to_local(ALIGNED_AT) - ALIGNED_AT).ok_or_else(out_of_range)?;
+                WindowGrid { slide, size, offset, zone: None }
             }
             _ => WindowGrid { slide, size, offset, zone },
         })
@@ -153,7 +161,7 @@ impl WindowGrid {
 
     /// When the wall clock first shows a bound.
     fn instant(self, bound: i64) -> Option<i64> {
-        let local = bound.checked_add(self.offset)?;
+        let local = finite(bound.checked_add(self.offset)?)?;
         let Some(zone) = self.zone else { return Some(local) };
         let later = zone.to_instant(local);
         let earlier = local.checked_sub(i64::from(zone.offset_at(later.checked_sub(DAY)?)) * 1_000_000)?;
@@ -162,6 +170,7 @@ impl WindowGrid {
 
     /// The last bound that is not after an instant.
     fn bound(self, at: i64) -> Option<i64> {
+        let at = finite(at)?;
         let Some(zone) = self.zone else { return self.slide.start(at.checked_sub(self.offset)?) };
         let near = self.slide.start(zone.to_local(at).checked_sub(self.offset)?)?;
         [self.slide.add(near)?, near, self.slide.subtract(near)?]

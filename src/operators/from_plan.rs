@@ -92,7 +92,7 @@ pub fn chain_operator(spec: &ShardSpec<'_>, node: &Node, input: &SchemaRef) -> R
             Some(log) => Box::new(LogWriter::new(log, input.clone(), &|id| spec.table(id), spec.handover.clone())?),
         },
         NodeKind::Watermark(node) => Box::new(SplitWatermarks::new(node, input, &|id| spec.table(id))?),
-        NodeKind::LateRows(node) => Box::new(LateRows::new(node, input, spec.table(node.state)?, spec.shard.index == 0)?),
+        NodeKind::LateRows(node) => Box::new(LateRows::new(node, input, spec.graph, spec.table(node.state)?, spec.shard.index == 0)?),
         NodeKind::DeriveWatermarks(all) => Box::new(DeriveWatermarks::new(all)?),
         NodeKind::DynamicFilter(filter) => spec.dynamic_filter(filter, input)?,
         NodeKind::AsOfJoin(join) => Box::new(Ordered::as_of(join, input, &node.schema, spec.table(join.rows.state)?)?),

@@ -3,7 +3,7 @@
 use crate::time::expiry::ExpiryRule;
 use arrow::array::{BinaryArray, RecordBatch};
 use eddyline_protocol::TableWrite;
-use eddyline_protocol::watermark::{ReadProgress, Watermark, WatermarkStatus};
+use eddyline_protocol::watermark::{ReadProgress, Watermark, WatermarkEffect, WatermarkStatus};
 use eddyline_protocol::{Barrier, ErrorRecord};
 use eddyline_types::key::KeyRange;
 use eddyline_types::{Chunk, Result, TableId};
@@ -101,6 +101,8 @@ pub struct OpContext {
 pub enum InletEvent<'a> {
     /// The reader's state at a time, in microseconds since 1970. The batch's rows are pushed next, if it has any.
     Batch(u64, &'a ReadProgress),
+    /// What the rows of the statements that are pushed next do to the watermark.
+    Statements(WatermarkEffect),
     /// The reader is paused or disconnected: its silence means nothing.
     Interrupted,
     /// A bounded source has given its last row.

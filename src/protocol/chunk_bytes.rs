@@ -61,6 +61,10 @@ struct Parts {
     changes: Vec<Vec<u8>>,
     #[serde(deserialize_with = "crate::codec::since::<15, _, _>", serialize_with = "crate::codec::added_in::<15, _, _>")]
     generation: Option<u64>,
+    #[serde(deserialize_with = "crate::codec::since::<17, _, _>", serialize_with = "crate::codec::added_in::<17, _, _>")]
+    watermark: crate::watermark::WatermarkEffect,
+    #[serde(deserialize_with = "crate::codec::since::<17, _, _>", serialize_with = "crate::codec::added_in::<17, _, _>")]
+    warnings: Vec<crate::ErrorRecord>,
 }
 
 /// Bytes of the changes of a statement or transaction.
@@ -72,8 +76,18 @@ pub fn encode_changes(changes: &[(ObjectId, DmlChanges)]) -> Result<Vec<u8>> {
         };
         chunks.iter().map(one).collect()
     };
-    let parts =
-        changes.iter().map(|(id, c)| Ok((*id, Parts { inserts: all(&c.inserts)?, changes: all(&c.changes)?, generation: c.generation })));
+    let parts = changes.iter().map(|(id, c)| {
+        Ok((
+            *id,
+            Parts {
+                inserts: all(&c.inserts)?,
+                changes: all(&c.changes)?,
+                generation: c.generation,
+                watermark: c.watermark,
+                warnings: c.warnings.clone(),
+            },
+        ))
+    });
     codec::encode(&parts.collect::<Result<Vec<_>>>()?)
 }
 
@@ -82,7 +96,13 @@ pub fn decode_changes(bytes: &[u8]) -> Result<Vec<(ObjectId, DmlChanges)>> {
     let parts: Vec<(ObjectId, Parts)> = codec::decode(bytes)?;
     let all = |chunks: Vec<Vec<u8>>| chunks.into_iter().map(decode).collect::<Result<Vec<_>>>();
     let whole = |parts: Parts| {
-        Ok::<_, Error>(DmlChanges { inserts: all(parts.inserts)?, changes: all(parts.changes)?, generation: parts.generation })
+        Ok::<_, Error>(DmlChanges {
+            inserts: all(parts.inserts)?,
+            changes: all(parts.changes)?,
+            generation: parts.generation,
+            watermark: parts.watermark,
+            warnings: parts.warnings,
+        })
     };
     parts.into_iter().map(|(id, parts)| Ok((id, whole(parts)?))).collect()
 }

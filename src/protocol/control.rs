@@ -242,12 +242,16 @@ pub struct DmlChanges {
     pub changes: Vec<Chunk>,
     /// If given, any other generation of the table's job refuses them.
     pub generation: Option<u64>,
+    /// What the new rows do to the table's watermark.
+    pub watermark: crate::watermark::WatermarkEffect,
+    /// Records for the table's errors.
+    pub warnings: Vec<crate::ErrorRecord>,
 }
 
 impl DmlChanges {
     /// Changes for any generation.
     pub fn new(inserts: Vec<Chunk>, changes: Vec<Chunk>) -> Self {
-        DmlChanges { inserts, changes, generation: None }
+        DmlChanges { inserts, changes, ..DmlChanges::default() }
     }
 
     /// Whether there are none.

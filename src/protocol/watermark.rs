@@ -2,7 +2,8 @@
 //!
 //! Times are integers: microseconds, days, or the column's own values.
 
-use crate::plan::WatermarkLabel;
+use crate::codec::{added_in, since};
+use crate::plan::{EVENT_TIME_CODEC, WatermarkLabel};
 use eddyline_types::ObjectId;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -23,6 +24,21 @@ pub struct Watermark {
     pub active: Option<(i64, WatermarkHolder)>,
     /// The highest time that any has reached.
     pub high: i64,
+    /// How far it is declared to stay behind the event time.
+    #[serde(deserialize_with = "since::<17, _, _>", serialize_with = "added_in::<17, _, _>")]
+    pub lateness: i64,
+}
+
+/// What the rows of a write do to their table's watermark.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum WatermarkEffect {
+    /// They advance it.
+    #[default]
+    Advance,
+    /// They are part of an unordered batch, and advance it only at its end.
+    Defer,
+    /// They end such a batch.
+    Release,
 }
 
 /// The input that holds a watermark back.
@@ -40,10 +56,16 @@ impl Watermark {
         (self.low, self.active, self.high) = (UNKNOWN, Some((UNKNOWN, holder.clone())), UNKNOWN);
     }
 
+    /// Without what a node of an older release cannot read.
+    pub fn for_codec(&self, codec: u8) -> Watermark {
+        Watermark { lateness: if codec < EVENT_TIME_CODEC { 0 } else { self.lateness }, ..self.clone() }
+    }
+
     /// Adds further inputs.
     pub fn merge(&mut self, other: &Watermark) {
         self.low = self.low.min(other.low);
         self.high = self.high.max(other.high);
+        self.lateness = self.lateness.max(other.lateness);
         if other.active.is_some() && (self.active.is_none() || other.active < self.active) {
             self.active.clone_from(&other.active);
         }

@@ -1,10 +1,15 @@
-//! Column defaults for records that lack a field.
+//! Records that lack a field: the defaults of their columns, and warnings about them.
 
+use crate::session::Session;
 use arrow::array::{RecordBatch, RecordBatchOptions};
 use arrow::datatypes::Schema;
 use eddyline_connect::{DefaultValues, Defaults};
 use eddyline_expr::CompiledExpr;
-use eddyline_protocol::{Catalog, ColumnDef};
+use eddyline_protocol::control::DmlChanges;
+use eddyline_protocol::plan::EVENT_TIME_CODEC;
+use eddyline_protocol::{Catalog, ColumnDef, ErrorRecord};
+use eddyline_serving::Cancel;
+use eddyline_types::ObjectId;
 use std::sync::Arc;
 
 /// The defaults of those columns that have one. Each is planned when it is needed, so `now()` is the time of the batch.
@@ -18,4 +23,19 @@ pub fn column_defaults(catalog: &Arc<Catalog>, columns: &[ColumnDef]) -> Default
         })
     };
     columns.iter().filter(|column| column.default.is_some()).map(|column| (column.name.clone(), values(column))).collect()
+}
+
+impl Session {
+    /// Adds warnings about rows that the session has written to the error records of their table. The rows stay if that fails.
+    pub async fn record_warnings(&mut self, table: ObjectId, warnings: Vec<ErrorRecord>) {
+        if warnings.is_empty() || self.frontend.catalog().codec < EVENT_TIME_CODEC {
+            return;
+        }
+        if let Err(error) =
+            crate::write::commit::write_staged(self, vec![(table, DmlChanges { warnings, ..DmlChanges::default() })], &Cancel::default())
+                .await
+        {
+            tracing::warn!(%table, %error, "cannot record warnings about missing fields");
+        }
+    }
 }

@@ -2,6 +2,9 @@
 //!
 //! A batch is one transaction. It also writes the sink's position, as a row among the table's request keys (see [`crate::run::once`]), so
 //! each change is applied exactly once.
+//!
+//! The rows of an epoch have no order, and neither have those of a backfill. In a table with a watermark, the batches of such a group
+//! therefore advance the watermark only with the last one.
 
 use crate::frontend::Frontend;
 use crate::run::{copy, once};
@@ -12,12 +15,14 @@ use arrow::compute::take_record_batch;
 use arrow::datatypes::Int64Type;
 use async_trait::async_trait;
 use eddyline_connect::{Batching, Changes, SinkOpening, SinkWriter, Written};
+use eddyline_env::clock;
 use eddyline_expr::assignment::assign;
 use eddyline_protocol::control::DmlChanges;
 use eddyline_protocol::database::split_schema;
-use eddyline_protocol::plan::{SinkMode, change};
+use eddyline_protocol::plan::{EVENT_TIME_CODEC, SinkMode, change};
 use eddyline_protocol::rights::{Object, Right};
-use eddyline_protocol::{Relation, TableDesc};
+use eddyline_protocol::watermark::WatermarkEffect;
+use eddyline_protocol::{JobStatus, Relation, TableDesc};
 use eddyline_serving::reader::RelationReader;
 use eddyline_serving::write::rows::{from_given, with_row_id};
 use eddyline_serving::{Cancel, Freshness};
@@ -25,15 +30,22 @@ use eddyline_sql::statement::CopyIn;
 use eddyline_types::{Chunk, Error, ObjectId, Result, SqlState};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Changes of one transaction.
 const BATCH_ROWS: usize = 1 << 15;
+/// How often a writer looks whether its sink's backfill is complete.
+const BACKFILL_POLL: Duration = Duration::from_millis(50);
 
 /// Opens the writer of a sink whose target is a table.
 pub fn open_table_sink(frontend: &Frontend, opening: SinkOpening) -> Result<Box<dyn SinkWriter>> {
     let (table, columns) = opening.spec.target_table().ok_or_else(|| Error::internal("the sink has no table"))?;
     let spec = opening.spec.clone();
-    eddyline_connect::throttled(&spec, Box::new(TableWriter { frontend: frontend.clone(), opening, table, columns, stored: None }))
+    let catalog = frontend.catalog();
+    let has_watermark = catalog.relations.get(&table).is_some_and(|table| table.time.watermark.is_some());
+    let defers = has_watermark && catalog.codec >= EVENT_TIME_CODEC;
+    let writer = TableWriter { frontend: frontend.clone(), opening, table, columns, stored: None, defers, latest: None };
+    eddyline_connect::throttled(&spec, Box::new(writer))
 }
 
 struct TableWriter {
@@ -44,6 +56,17 @@ struct TableWriter {
     columns: Vec<usize>,
     /// The position that this writer has read or written last.
     stored: Option<i64>,
+    /// Whether the table's watermark waits for the end of a checkpoint.
+    defers: bool,
+    /// The batch that is written once it is known whether it is the last of its checkpoint.
+    latest: Option<Batch>,
+}
+
+/// Changes that are ready to be written.
+struct Batch {
+    target: Target,
+    prepared: Prepared,
+    end: i64,
 }
 
 /// What a batch does to the table.
@@ -152,6 +175,23 @@ impl TableWriter {
         }
         statement::insert(session, table, prepared.inserts, cancel).await.map(drop)
     }
+
+    /// Writes a batch and its position in one transaction.
+    async fn apply(&mut self, Batch { mut target, prepared, end }: Batch, watermark: WatermarkEffect) -> Result<()> {
+        target.session.begin_text();
+        if self.exchange(&mut target, &self.opening.name, |_| Some(end)).await? != self.stored {
+            return Err(Error::unavailable("another writer of this sink has written to the table"));
+        }
+        self.collect(&mut target, prepared).await?;
+        target.session.transaction.watermark = watermark;
+        commit::end_block(&mut target.session, &target.cancel).await?;
+        self.stored = Some(end);
+        Ok(())
+    }
+
+    fn is_backfilling(&self) -> bool {
+        self.frontend.catalog().jobs.get(&self.opening.relation.into()).is_none_or(|job| job.status == JobStatus::Creating)
+    }
 }
 
 /// Data exceptions and violations of constraints.
@@ -162,6 +202,10 @@ fn is_about_a_row(error: &Error) -> bool {
 #[async_trait]
 impl SinkWriter for TableWriter {
     async fn position(&mut self, first: i64) -> Result<Option<i64>> {
+        // No deadline: the writer is dropped with its sink.
+        while self.defers && self.is_backfilling() {
+            clock::sleep(BACKFILL_POLL).await;
+        }
         let mut target = self.target()?;
         // An earlier writer's transaction may still be on its way. It is in the same queue, so it is decided when this one is committed.
         target.session.begin_text();
@@ -174,11 +218,14 @@ impl SinkWriter for TableWriter {
     }
 
     fn batching(&self) -> Batching {
-        Batching { rows: BATCH_ROWS, ..Batching::default() }
+        Batching { rows: BATCH_ROWS, is_transactional: self.defers, ..Batching::default() }
     }
 
     async fn write(&mut self, changes: Changes) -> Result<Written> {
-        let mut target = self.target()?;
+        if let Some(batch) = self.latest.take() {
+            self.apply(batch, WatermarkEffect::Defer).await?;
+        }
+        let target = self.target()?;
         let prepared = match self.prepare(&target, &changes).await {
             Err(error) if is_about_a_row(&error) => {
                 let rejected = self.rejected(&target, &changes).await?;
@@ -186,13 +233,17 @@ impl SinkWriter for TableWriter {
             }
             prepared => prepared?,
         };
-        target.session.begin_text();
-        if self.exchange(&mut target, &self.opening.name, |_| Some(changes.end)).await? != self.stored {
-            return Err(Error::unavailable("another writer of this sink has written to the table"));
+        let batch = Batch { target, prepared, end: changes.end };
+        if self.defers {
+            self.latest = Some(batch);
+        } else {
+            self.apply(batch, WatermarkEffect::Advance).await?;
         }
-        self.collect(&mut target, prepared).await?;
-        commit::end_block(&mut target.session, &target.cancel).await?;
-        self.stored = Some(changes.end);
         Ok(Written::All)
+    }
+
+    async fn commit(&mut self, _end: i64) -> Result<()> {
+        let Some(batch) = self.latest.take() else { return Ok(()) };
+        self.apply(batch, WatermarkEffect::Release).await
     }
 }

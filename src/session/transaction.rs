@@ -54,6 +54,8 @@ pub struct Transaction {
     pub(crate) dropped_at_commit: Vec<ObjectId>,
     /// Tables whose writers it keeps out.
     pub(crate) exclusive: BTreeSet<ObjectId>,
+    /// What its rows do to the watermarks of their tables.
+    pub(crate) watermark: eddyline_protocol::watermark::WatermarkEffect,
 }
 
 /// What ROLLBACK TO goes back to.

@@ -5,14 +5,16 @@ use crate::frontend::{DATABASE, Frontend, Protocol, SessionOptions};
 use crate::run::recover;
 use eddyline_protocol::JobStatus;
 use eddyline_protocol::catalog::CatalogChange;
+use eddyline_protocol::plan::EVENT_TIME_CODEC;
 use eddyline_serving::Cancel;
-use eddyline_sql::upgrade::{AWAITS_REBUILD, repaired_defaults};
+use eddyline_sql::upgrade::{AWAITS_REBUILD, mark_processing_time, repaired_defaults};
 use eddyline_types::{ErrorKind, ObjectId, Result};
 
 impl Frontend {
     /// Repairs misread defaults and rebuilds migrated views. A view that cannot be rebuilt stays quarantined and readable.
     pub async fn finish_upgrade(&self) -> Result<()> {
         self.repair_defaults().await?;
+        self.mark_processing_times().await;
         let catalog = self.default_catalog();
         let status = JobStatus::Quarantined { reason: AWAITS_REBUILD.into() };
         let awaits = |id: &ObjectId| catalog.jobs.get(&(*id).into()).is_some_and(|job| job.status == status);
@@ -31,6 +33,17 @@ impl Frontend {
             SessionOptions { protocol: Protocol::Http, user: "root".into(), database: DATABASE.into(), peer: "upgrade".into(), settings };
         // Sinks are rebuilt too: that release had only `blackhole`, so nothing is delivered twice.
         replace::rebuild(&mut self.open(options)?, relations, &Cancel::default()).await.map(drop)
+    }
+
+    /// What fails is tried again at the next start.
+    async fn mark_processing_times(&self) {
+        let catalog = self.catalog();
+        for relation in catalog.relations.values().filter(|_| catalog.codec >= EVENT_TIME_CODEC) {
+            let Some(change) = mark_processing_time(relation).transpose() else { continue };
+            if let Err(error) = async { self.coordinator().change_catalog(change?).await }.await {
+                tracing::warn!(relation = relation.name, %error, "cannot upgrade a watermark over proctime(); its rows can still be late");
+            }
+        }
     }
 
     async fn repair_defaults(&self) -> Result<()> {

@@ -3,8 +3,9 @@
 use crate::bind::{Binder, without};
 use crate::parse::{AlterAction, ColumnTree, ObjectTree, Tree, on_big_stack, parse};
 use crate::statement::{BindContext, Bound, NoSystemTables};
-use crate::stream::table::plan_table;
+use crate::stream::table::{is_processing_time, plan_table, table_graph};
 use arrow::datatypes::{DataType, Field, Schema};
+use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::{Catalog, Expr, FragmentGraph, Head, JobStatus, NodeKind, Relation, RelationKind};
 use eddyline_types::{Error, ObjectId, Result};
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,6 +35,19 @@ pub fn repaired_defaults(table: &Relation) -> Option<(Relation, Vec<String>)> {
         }
     }
     (!names.is_empty()).then_some((repaired, names))
+}
+
+/// Releases up to cabf067 did not mark a watermark over `proctime()`. Returns the change that does; `None` if the relation needs none.
+/// A table with that column in its primary key stays as it is, since it would need a plan with other fragments.
+pub fn mark_processing_time(old: &Relation) -> Result<Option<CatalogChange>> {
+    let needs_mark = |column: usize| !old.key.contains(&column) && is_processing_time(&old.columns[column]);
+    if !old.time.watermark.as_ref().is_some_and(|def| !def.is_processing_time && needs_mark(def.column)) {
+        return Ok(None);
+    }
+    let mut new = old.clone();
+    new.time.watermark.iter_mut().for_each(|def| def.is_processing_time = true);
+    let graph = (new.kind == RelationKind::Table).then(|| table_graph(&new).map(Box::new)).transpose()?;
+    Ok(Some(CatalogChange::AlterTable { relation: Box::new(new), graph, from: old.columns.clone() }))
 }
 
 /// The columns in the CREATE TABLE and ALTER TABLE statements of a definition.

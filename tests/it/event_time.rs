@@ -13,6 +13,21 @@ fn watermarks_follow_their_splits_and_late_rows_are_kept() {
 }
 
 #[test]
+fn the_engine_makes_no_row_late() {
+    run_pytest("event_time/test_lateness.py", &[]);
+}
+
+#[test]
+fn infinite_and_extreme_times_stop_no_view() {
+    run_pytest("event_time/test_extremes.py", &[]);
+}
+
+#[test]
+fn columns_that_no_field_fills_are_reported() {
+    run_pytest("event_time/test_missing_columns.py", &[]);
+}
+
+#[test]
 fn state_ends_with_time() {
     run_pytest("event_time/test_state.py", &[]);
 }

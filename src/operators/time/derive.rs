@@ -1,27 +1,48 @@
 //! The watermark of a column, computed from those of the origins.
 
 use super::UnaryExpr;
+use super::idle::Leader;
 use crate::linear::{give, stateless};
 use crate::{OpContext, Operator, StateRows, Step};
 use arrow::array::Int64Array;
 use eddyline_expr::time_frames::{integers, times};
 use eddyline_protocol::Barrier;
-use eddyline_protocol::plan::{DerivedWatermark, TimeBound, TimeStep};
+use eddyline_protocol::plan::{DerivedWatermark, TimeBound, TimeStep, TimeTerm};
 use eddyline_protocol::watermark::{ENDED, UNKNOWN, Watermark, WatermarkStatus};
 use eddyline_types::{Chunk, Result};
 
-enum CompiledStep {
+pub(super) enum CompiledStep {
     Shift(i64),
     Map(UnaryExpr),
 }
 
+pub(super) struct CompiledTerm {
+    pub plan: TimeTerm,
+    pub steps: Vec<CompiledStep>,
+}
+
+impl CompiledTerm {
+    pub fn input<'w>(&self, watermarks: &'w [Watermark]) -> Option<&'w Watermark> {
+        watermarks.iter().find(|watermark| watermark.origin == self.plan.origin)
+    }
+
+    /// The lateness of its input in the unit of its result.
+    fn lateness(&self, input: &Watermark) -> Result<i64> {
+        if input.lateness == 0 {
+            return Ok(0);
+        }
+        let ends = [apply(&self.steps, 0)?, apply(&self.steps, -input.lateness)?];
+        Ok(if ends.contains(&UNKNOWN) { 0 } else { ends[0].saturating_sub(ends[1]) })
+    }
+}
+
 /// A [`TimeBound`], ready to run.
 pub struct CompiledBound {
-    terms: Vec<(u32, Vec<CompiledStep>)>,
+    pub(super) terms: Vec<CompiledTerm>,
 }
 
 /// What cannot be computed promises nothing.
-fn apply(steps: &[CompiledStep], mut time: i64) -> Result<i64> {
+pub(super) fn apply(steps: &[CompiledStep], mut time: i64) -> Result<i64> {
     for step in steps {
         time = match step {
             _ if time == UNKNOWN || time == ENDED => time,
@@ -42,25 +63,30 @@ impl CompiledBound {
             TimeStep::Shift(by) => Ok(CompiledStep::Shift(*by)),
             TimeStep::Map(input, expr) => UnaryExpr::new(expr, input).map(CompiledStep::Map),
         };
-        let terms = bound.0.iter().map(|term| Ok((term.origin, term.steps.iter().map(step).collect::<Result<_>>()?)));
+        let terms =
+            bound.0.iter().map(|term| Ok(CompiledTerm { plan: term.clone(), steps: term.steps.iter().map(step).collect::<Result<_>>()? }));
         Ok(CompiledBound { terms: terms.collect::<Result<_>>()? })
     }
 
     /// The promise that a barrier's watermarks make for the column.
     pub fn low(&self, watermarks: &[Watermark]) -> Result<i64> {
-        self.terms.iter().try_fold(ENDED, |low, (origin, steps)| {
-            let time = watermarks.iter().find(|watermark| watermark.origin == *origin).map_or(UNKNOWN, |watermark| watermark.low);
-            Ok(low.min(apply(steps, time)?))
+        self.terms.iter().try_fold(ENDED, |low, term| {
+            Ok(low.min(apply(&term.steps, term.input(watermarks).map_or(UNKNOWN, |watermark| watermark.low))?))
         })
     }
 
+    /// Besides the promise, it tells a reader that closes windows how far it may go while inputs are idle.
     fn watermark(&self, origin: u32, watermarks: &[Watermark]) -> Result<Watermark> {
-        let mut merged = Watermark { origin, low: self.low(watermarks)?, active: None, high: UNKNOWN };
-        for (from, steps) in &self.terms {
-            let Some(input) = watermarks.iter().find(|watermark| watermark.origin == *from) else { continue };
-            let active = input.active.as_ref().map(|(time, holder)| apply(steps, *time).map(|time| (time, holder.clone()))).transpose()?;
-            merged.merge(&Watermark { origin, low: ENDED, active, high: apply(steps, input.high)? });
+        let mut merged = Watermark { origin, low: self.low(watermarks)?, active: None, high: UNKNOWN, lateness: 0 };
+        let Some(leader) = Leader::of(self, watermarks, |_| true)? else { return Ok(merged) };
+        merged.high = leader.reached;
+        for (term, input) in self.terms.iter().filter_map(|term| Some((term, term.input(watermarks)?))) {
+            merged.lateness = merged.lateness.max(term.lateness(input)?);
+            if self.terms.len() > 1 && input.active.is_none() && input.low != ENDED {
+                merged.high = merged.high.min(apply(&term.steps, input.high.max(leader.limit_for(term, input)?))?);
+            }
         }
+        merged.active = leader.watermark.active.as_ref().map(|(_, holder)| (merged.high, holder.clone()));
         Ok(merged)
     }
 }

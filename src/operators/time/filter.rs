@@ -14,10 +14,10 @@ use arrow::array::{Array, AsArray, BinaryArray, BooleanArray, Int64Array, UInt32
 use arrow::compute::{is_not_null, take_record_batch};
 use arrow::datatypes::{DataType, SchemaRef};
 use eddyline_expr::time_frames::times;
-use eddyline_expr::{CompiledExpr, pg_types};
+use eddyline_expr::{CompiledExpr, RowError, pg_types};
 use eddyline_protocol::plan::{DynamicFilterNode, FilterBound};
 use eddyline_protocol::watermark::{ENDED, UNKNOWN, WatermarkHolder};
-use eddyline_protocol::{Barrier, BarrierKind, TableDesc};
+use eddyline_protocol::{Barrier, BarrierKind, ErrorRecord, TableDesc};
 use eddyline_types::{Chunk, Error, ObjectId, Result, TableId, VNode};
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -67,13 +67,15 @@ pub struct DynamicFilter {
     /// The bound as of the last barrier, or the highest one that timers were told of.
     cut: Vec<u8>,
     page_rows: usize,
-    /// One shard writes a subquery's value for all.
+    /// One shard writes a subquery's value, or the error of the clock's expression, for all.
     writes: bool,
     epoch: Vec<Chunk>,
     closing: Option<Closing>,
     asked: Option<(Asked, Vec<StateRows>)>,
     output: VecDeque<Chunk>,
     is_loaded: bool,
+    /// The clock's expression had no value at the last barrier.
+    is_clock_null: bool,
     wake_at: Option<u64>,
 }
 
@@ -108,6 +110,7 @@ impl DynamicFilter {
             asked: None,
             output: VecDeque::new(),
             is_loaded: false,
+            is_clock_null: false,
             wake_at: None,
         };
         filter.cut = if filter.has_timers() { Vec::new() } else { filter.cut_at(None) };
@@ -131,14 +134,31 @@ impl DynamicFilter {
         Ok(self.cut_at(self.rows.encode(value)?.pop().flatten().as_deref()))
     }
 
-    fn clock_cut(&self, expr: &UnaryExpr, micros: u64) -> Result<Vec<u8>> {
-        self.cut_of(&expr.evaluate(times(&Int64Array::from(vec![micros as i64]), expr.input())?)?)
+    /// `None`: the expression fails or is NULL, so no row passes.
+    fn clock_cut(&self, expr: &UnaryExpr, micros: u64, errors: &mut Vec<RowError>) -> Result<Option<Vec<u8>>> {
+        let value = expr.evaluate_with_errors(times(&Int64Array::from(vec![micros as i64]), expr.input())?, errors)?;
+        value.is_valid(0).then(|| self.cut_of(&value)).transpose()
+    }
+
+    fn record_clock_error(&self, RowError { sqlstate, message, .. }: RowError, cx: &mut OpContext) {
+        let expression = if let FilterBound::Clock(expr) = &self.node.bound { Some(expr.text.clone()) } else { None };
+        cx.errors.push(ErrorRecord { kind: "evaluate".into(), expression, sqlstate, message, ..ErrorRecord::default() });
+        cx.is_changed = true;
     }
 
     /// Where the bound goes at a barrier.
     fn target(&mut self, now: u64, cx: &mut OpContext) -> Result<Vec<u8>> {
         let risen = match &self.bound {
-            MovingBound::Clock(expr) => self.clock_cut(expr, now)?,
+            MovingBound::Clock(expr) => {
+                let mut errors = Vec::new();
+                let cut = self.clock_cut(expr, now, &mut errors)?;
+                let was_null = std::mem::replace(&mut self.is_clock_null, cut.is_none());
+                let Some(cut) = cut else {
+                    errors.into_iter().filter(|_| self.writes && !was_null).for_each(|error| self.record_clock_error(error, cx));
+                    return Ok(if self.node.passes_above { TOP.to_vec() } else { Vec::new() });
+                };
+                cut
+            }
             MovingBound::Watermark(bound, data_type) => match bound.low(&cx.watermarks)? {
                 UNKNOWN => Vec::new(),
                 ENDED => TOP.to_vec(),
@@ -263,11 +283,15 @@ impl DynamicFilter {
     /// When the clock passes the first stored row.
     fn next_timer(&self, now: u64) -> Result<Option<u64>> {
         let MovingBound::Clock(expr) = &self.bound else { return Ok(None) };
+        if self.is_clock_null {
+            return Ok(None);
+        }
         let Some((first, _)) = self.rows.between(&[], TOP).next() else { return Ok((self.rows.range.end != TOP).then_some(0)) };
         let (mut early, mut late) = (0, HORIZON_MILLIS);
         while late - early > 1 {
             let middle = (early + late) / 2;
-            (early, late) = if first < self.clock_cut(expr, now + middle * 1000)?.as_slice() { (early, middle) } else { (middle, late) };
+            let is_due = self.clock_cut(expr, now + middle * 1000, &mut Vec::new())?.is_none_or(|cut| first < cut.as_slice());
+            (early, late) = if is_due { (early, middle) } else { (middle, late) };
         }
         Ok(Some(now + late * 1000))
     }

@@ -2,20 +2,24 @@
 //!
 //! Every shard hears from all splits at every barrier, so all agree. A row is late if it is below the watermark of the last barrier. Downstream of this
 //! operator a watermark is a strict promise, also when an idle input comes back with old rows.
+//! A row that the engine has stamped with `proctime()` is never late: its time is raised to the watermark.
 
 use super::barrier_micros;
+use super::derive::CompiledBound;
+use super::idle::closing_time;
+use super::stored::UnitCheck;
 use crate::linear::give;
 use crate::state::write::StateTable;
 use crate::{OpContext, Operator, StateRequest, StateRows, Step};
 use arrow::array::{ArrayRef, AsArray, BooleanArray, Int32Array, Int64Array};
 use arrow::compute::min;
-use arrow::datatypes::Schema;
+use arrow::datatypes::{DataType, Schema};
 use eddyline_expr::CompiledExpr;
-use eddyline_expr::time_frames::integers;
+use eddyline_expr::time_frames::{self, integers};
 use eddyline_protocol::plan::{LateColumn, LateRowsNode, WatermarkLabel};
 use eddyline_protocol::report::LATE;
 use eddyline_protocol::watermark::{ENDED, UNKNOWN, Watermark, WatermarkHolder, WatermarkStatus};
-use eddyline_protocol::{Barrier, BarrierKind, ErrorRecord, Expr, TableDesc};
+use eddyline_protocol::{Barrier, BarrierKind, ErrorRecord, Expr, FragmentGraph, TableDesc};
 use eddyline_types::{Chunk, ObjectId, Result};
 use std::sync::Arc;
 
@@ -32,6 +36,18 @@ pub(super) struct SetAside {
 impl SetAside {
     pub fn new(json: &Expr, relation: ObjectId, input: &Schema) -> Result<Self> {
         Ok(SetAside { json: CompiledExpr::compile(&json.bytes, input)?, position: format!("{{\"relation\": {relation}}}"), rows: 0 })
+    }
+
+    fn reset_record(&self) -> ErrorRecord {
+        let message = "an earlier release stored the watermark of an input in another input's unit, and it has been reset. \
+                       Rows may be missing from the result: create the view again.";
+        ErrorRecord {
+            kind: "watermark".into(),
+            source_position: Some(self.position.clone()),
+            sqlstate: "01000".into(),
+            message: message.into(),
+            ..ErrorRecord::default()
+        }
     }
 
     /// Records the marked rows and returns the others.
@@ -56,6 +72,22 @@ impl SetAside {
     }
 }
 
+/// What a processing time below the watermark becomes.
+#[derive(Clone, Copy)]
+enum Restamp {
+    Watermark,
+    /// In a primary key, equal times would overwrite rows. Each gets the microsecond after this one, or after the watermark.
+    Distinct(i64),
+}
+
+impl Restamp {
+    fn next(&mut self, watermark: i64) -> i64 {
+        let Restamp::Distinct(last) = self else { return watermark };
+        *last = watermark.max(*last).saturating_add(1);
+        *last
+    }
+}
+
 /// The watermark of one column.
 struct SettledWatermark {
     plan: LateColumn,
@@ -64,25 +96,65 @@ struct SettledWatermark {
     high: i64,
     saved: i64,
     holder: Option<WatermarkHolder>,
+    lateness: i64,
+    /// The WATERMARK clause is computed in this job, not in one that it reads.
+    is_declared: bool,
+    /// The bounds of closing windows that depend on it.
+    closing: Vec<CompiledBound>,
+    restamp: Option<Restamp>,
+    unit_check: Option<UnitCheck>,
+    /// A stored value in a wrong unit was discarded, and that is not recorded yet.
+    was_reset: bool,
     /// The barrier's time when all splits became idle, and where the watermark advances from.
     idle_since: Option<(u64, i64)>,
     late_rows: u64,
 }
 
 impl SettledWatermark {
-    fn settle(&mut self, watermarks: &[Watermark], now: u64, advances_after: Option<u64>) {
-        let Some(own) = watermarks.iter().find(|watermark| watermark.origin == self.plan.origin) else { return };
+    fn new(plan: &LateColumn, input: &Schema, graph: &FragmentGraph) -> Result<Self> {
+        let def = graph.watermark_def(plan.origin);
+        let data_type = input.field(plan.column).data_type();
+        let closing = graph.closing_bounds().filter(|bound| bound.0.iter().any(|term| term.origin == plan.origin));
+        let stored = graph.materialized().and_then(|table| graph.table(table)).filter(|table| table.schema.fields() == input.fields());
+        let is_key = stored.is_some_and(|table| table.key_columns().contains(&plan.column));
+        let restamp = if is_key && matches!(data_type, DataType::Timestamp(..)) { Restamp::Distinct(UNKNOWN) } else { Restamp::Watermark };
+        Ok(SettledWatermark {
+            plan: plan.clone(),
+            time: UNKNOWN,
+            high: UNKNOWN,
+            saved: UNKNOWN,
+            holder: None,
+            lateness: 0,
+            is_declared: def.is_some(),
+            closing: closing.map(CompiledBound::new).collect::<Result<_>>()?,
+            restamp: def.filter(|def| def.is_processing_time).map(|_| restamp),
+            unit_check: UnitCheck::new(graph, plan, data_type)?,
+            was_reset: false,
+            idle_since: None,
+            late_rows: 0,
+        })
+    }
+
+    /// Whether an input that it shares a closing window with is active.
+    fn has_active_leader(&self, watermarks: &[Watermark]) -> bool {
+        let followed = self.closing.iter().flat_map(|bound| &bound.terms).filter(|term| self.plan.follows.contains(&term.plan.origin));
+        followed.filter_map(|term| term.input(watermarks)).any(|other| other.active.is_some())
+    }
+
+    fn settle(&mut self, watermarks: &[Watermark], now: u64, advances_after: Option<u64>) -> Result<()> {
+        let Some(own) = watermarks.iter().find(|watermark| watermark.origin == self.plan.origin) else { return Ok(()) };
         self.holder = own.active.as_ref().map(|(_, holder)| holder.clone());
-        self.time = self.time.max(own.without_idle());
+        self.lateness = own.lateness;
+        self.time = self.time.max(if self.is_declared { own.without_idle() } else { own.low });
+        for bound in self.closing.iter().filter(|_| own.low != ENDED) {
+            self.time = closing_time(bound, own, &self.plan.follows, watermarks, self.time)?;
+        }
         self.high = self.high.max(if self.time == ENDED { own.high } else { self.time });
         if own.active.is_some() || self.time == ENDED {
             self.idle_since = None;
-            return;
+            return Ok(());
         }
-        let mut others = own.clone();
-        watermarks.iter().filter(|other| self.plan.follows.contains(&other.origin)).for_each(|other| others.merge(other));
-        self.time = self.time.max(others.without_idle());
-        match advances_after.filter(|_| self.time != UNKNOWN && others.active.is_none()) {
+        match advances_after.filter(|_| self.time != UNKNOWN && !self.has_active_leader(watermarks)) {
             Some(timeout) => {
                 let start = if own.high == UNKNOWN { self.time } else { self.time.max(own.high.saturating_add_unsigned(timeout)) };
                 let (since, start) = *self.idle_since.get_or_insert((now, start));
@@ -92,11 +164,12 @@ impl SettledWatermark {
             None => self.idle_since = None,
         }
         self.high = self.time;
+        Ok(())
     }
 
     fn watermark(&self) -> Watermark {
         let active = self.holder.clone().filter(|_| self.time != ENDED).map(|holder| (self.time, holder));
-        Watermark { origin: self.plan.origin, low: self.time, active, high: self.high }
+        Watermark { origin: self.plan.origin, low: self.time, active, high: self.high, lateness: self.lateness }
     }
 }
 
@@ -116,19 +189,10 @@ pub struct LateRows {
 
 impl LateRows {
     /// An operator without watermarks yet.
-    pub fn new(node: &LateRowsNode, input: &Schema, table: TableDesc, writes: bool) -> Result<Self> {
-        let column = |plan: &LateColumn| SettledWatermark {
-            plan: plan.clone(),
-            time: UNKNOWN,
-            high: UNKNOWN,
-            saved: UNKNOWN,
-            holder: None,
-            idle_since: None,
-            late_rows: 0,
-        };
+    pub fn new(node: &LateRowsNode, input: &Schema, graph: &FragmentGraph, table: TableDesc, writes: bool) -> Result<Self> {
         Ok(LateRows {
             relation: node.relation,
-            columns: node.columns.iter().map(column).collect(),
+            columns: node.columns.iter().map(|plan| SettledWatermark::new(plan, input, graph)).collect::<Result<_>>()?,
             advances_after: node.advances_after_micros,
             table: StateTable::new(table)?,
             writes,
@@ -157,7 +221,15 @@ impl Operator for LateRows {
         for column in &mut self.columns {
             let is_late = |time: Option<i64>| time.is_some_and(|time| time < column.time || column.time == ENDED);
             let times = integers(chunk.column(column.plan.column))?;
-            if is_late(min(&times)) {
+            if !is_late(min(&times)) {
+                continue;
+            }
+            if let Some(restamp) = column.restamp.as_mut().filter(|_| column.time != ENDED) {
+                let raised = times.iter().map(|time| if is_late(time) { Some(restamp.next(column.time)) } else { time }).collect();
+                let mut columns = chunk.batch().columns().to_vec();
+                columns[column.plan.column] = time_frames::times(&raised, chunk.column(column.plan.column).data_type())?;
+                chunk = chunk.with_columns(chunk.schema(), columns)?;
+            } else {
                 let (late, before) = (times.iter().map(is_late).collect::<Vec<_>>(), self.aside.rows);
                 let why =
                     if column.time == ENDED { "the row came after the end of a bounded source" } else { "the row is below the watermark" };
@@ -179,7 +251,9 @@ impl Operator for LateRows {
     fn supply(&mut self, StateRows { rows, .. }: StateRows, _cx: &mut OpContext) -> Result<()> {
         for (position, time) in integers(rows.column(0))?.values().iter().zip(integers(rows.column(1))?.values()) {
             for column in self.columns.iter_mut().filter(|column| column.plan.position as i64 == *position) {
-                (column.time, column.saved) = (*time, *time);
+                column.was_reset = column.unit_check.as_ref().map_or(Ok(false), |check| check.is_foreign(*time))?;
+                column.time = if column.was_reset { UNKNOWN } else { *time };
+                column.saved = *time;
             }
         }
         Ok(())
@@ -189,10 +263,13 @@ impl Operator for LateRows {
         self.now = barrier_micros(barrier);
         for column in &mut self.columns {
             let before = column.time;
-            column.settle(&cx.watermarks, self.now, self.advances_after);
+            column.settle(&cx.watermarks, self.now, self.advances_after)?;
             if barrier.kind == BarrierKind::Initial {
                 // Nothing is emitted or written at this barrier, so nothing is promised either.
                 column.time = before;
+            } else if std::mem::take(&mut column.was_reset) && self.writes {
+                cx.errors.push(self.aside.reset_record());
+                cx.is_changed = true;
             }
             cx.is_changed |= column.time != before;
         }

@@ -2,18 +2,21 @@
 //!
 //! A watermark starts in [`splits`], is settled across shards in [`late`], and is carried to other columns by [`mod@derive`]. It releases closed windows in
 //! [`filter`], whose state is [`ranges`], and cleans state in [`expiry`]. [`temporal`] joins by processing time.
+//! `idle` lets idle inputs follow others, and `stored` checks watermarks that older releases saved.
 
 pub mod derive;
 pub mod expiry;
 pub mod filter;
+mod idle;
 pub mod late;
 pub mod ranges;
 pub mod splits;
+mod stored;
 pub mod temporal;
 
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::datatypes::{DataType, Field, Schema};
-use eddyline_expr::CompiledExpr;
+use eddyline_expr::{CompiledExpr, RowError};
 use eddyline_protocol::{Barrier, Expr};
 use eddyline_types::Result;
 use std::sync::Arc;
@@ -44,6 +47,10 @@ impl UnaryExpr {
 
     /// NULL where it fails.
     fn evaluate(&self, input: ArrayRef) -> Result<ArrayRef> {
-        self.expr.evaluate(&RecordBatch::try_new(self.schema.clone(), vec![input])?, &mut Vec::new())
+        self.evaluate_with_errors(input, &mut Vec::new())
+    }
+
+    fn evaluate_with_errors(&self, input: ArrayRef, errors: &mut Vec<RowError>) -> Result<ArrayRef> {
+        self.expr.evaluate(&RecordBatch::try_new(self.schema.clone(), vec![input])?, errors)
     }
 }

@@ -9,12 +9,12 @@ use crate::linear::give;
 use crate::state::write::StateTable;
 use crate::{InletEvent, OpContext, Operator, StateRequest, StateRows, Step};
 use arrow::array::{ArrayRef, AsArray, Int64Array, StringArray};
-use arrow::compute::max;
+use arrow::compute::{max, min};
 use arrow::datatypes::{DataType, Schema};
-use eddyline_expr::time_frames::integers;
+use eddyline_expr::time_frames::{self, infinities, integers};
 use eddyline_protocol::plan::{WatermarkLabel, WatermarkNode};
 use eddyline_protocol::report::FUTURE;
-use eddyline_protocol::watermark::{ENDED, ReadProgress, UNKNOWN, Watermark, WatermarkHolder, WatermarkStatus};
+use eddyline_protocol::watermark::{ENDED, ReadProgress, UNKNOWN, Watermark, WatermarkEffect, WatermarkHolder, WatermarkStatus};
 use eddyline_protocol::{Barrier, TableDesc};
 use eddyline_types::{Chunk, Error, Result, TableId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -47,6 +47,11 @@ pub struct SplitWatermarks {
     own: BTreeSet<String>,
     unsaved: BTreeSet<String>,
     high: i64,
+    lateness: i64,
+    /// The rows that are pushed do not advance the watermark yet.
+    is_deferring: bool,
+    /// Where such rows take it once they are released.
+    deferred: Option<i64>,
     /// Of the next chunk.
     runs: Vec<(String, usize)>,
     read_at: u64,
@@ -55,11 +60,22 @@ pub struct SplitWatermarks {
     pending: Option<Chunk>,
 }
 
+/// How far an expression stays behind its column. It is measured at the end of 1969, where months and truncation lag most.
+fn lateness(expr: &UnaryExpr) -> Result<i64> {
+    const PROBE: i64 = -1;
+    let watermark = integers(&expr.evaluate(time_frames::times(&Int64Array::from(vec![PROBE]), expr.input())?)?)?;
+    Ok(max(&watermark).map_or(0, |time| PROBE.saturating_sub(time).max(0)))
+}
+
 impl SplitWatermarks {
     /// An operator that has seen no split yet.
     pub fn new(node: &WatermarkNode, input: &Schema, tables: &dyn Fn(TableId) -> Result<TableDesc>) -> Result<Self> {
+        let expr = UnaryExpr::new(&node.def.expr, input.field(node.def.column).data_type())?;
         Ok(SplitWatermarks {
-            expr: UnaryExpr::new(&node.def.expr, input.field(node.def.column).data_type())?,
+            lateness: lateness(&expr)?,
+            expr,
+            is_deferring: false,
+            deferred: None,
             table: node.splits.map(|id| StateTable::new(tables(id)?)).transpose()?,
             aside: SetAside::new(&node.json, node.relation, input)?,
             node: node.clone(),
@@ -119,13 +135,22 @@ impl SplitWatermarks {
                 (UNKNOWN, lowest.and_then(|(time, split)| held(time, split)))
             }
         };
-        Watermark { origin: self.node.origin, low, active, high: self.high }
+        Watermark { origin: self.node.origin, low, active, high: self.high, lateness: self.lateness }
     }
 
     /// The latest time that a row may have now.
     fn limit(&self) -> i64 {
-        let micros = self.node.def.max_ahead_micros.map(|ahead| i64::try_from(self.read_at.saturating_add(ahead)).unwrap_or(i64::MAX));
+        let ahead = self.node.def.max_ahead_micros.filter(|_| !self.node.def.is_processing_time);
+        let micros = ahead.map(|ahead| i64::try_from(self.read_at.saturating_add(ahead)).unwrap_or(i64::MAX));
         micros.map_or(i64::MAX, |micros| if *self.expr.input() == DataType::Date32 { micros / DAY_MICROS } else { micros })
+    }
+
+    fn advance(&mut self, split: String, time: i64) {
+        self.high = self.high.max(time);
+        if self.times.get(&split).is_none_or(|known| *known < time) {
+            self.times.insert(split.clone(), time);
+            self.unsaved.insert(split);
+        }
     }
 
     fn save(&mut self, cx: &mut OpContext) -> Result<()> {
@@ -161,14 +186,18 @@ impl Operator for SplitWatermarks {
         } else {
             chunk
         });
+        // An infinite time would make all later rows late.
+        if let Some(infinite) = infinities(self.expr.input())
+            && [min(&watermarks), max(&watermarks)].iter().flatten().any(|time| infinite.contains(time))
+        {
+            watermarks = watermarks.iter().map(|time| time.filter(|time| !infinite.contains(time))).collect();
+        }
         let mut start = 0;
         for (split, rows) in runs {
-            if let Some(time) = max(&watermarks.slice(start, rows)).map(|time| time.min(ENDED - 1)) {
-                self.high = self.high.max(time);
-                if self.times.get(&split).is_none_or(|known| *known < time) {
-                    self.times.insert(split.clone(), time);
-                    self.unsaved.insert(split);
-                }
+            match max(&watermarks.slice(start, rows)).map(|time| time.min(ENDED - 1)) {
+                time if self.is_deferring => self.deferred = self.deferred.max(time),
+                Some(time) => self.advance(split, time),
+                None => {}
             }
             start += rows;
         }
@@ -207,6 +236,12 @@ impl Operator for SplitWatermarks {
     fn observe(&mut self, event: InletEvent<'_>) {
         match event {
             InletEvent::Batch(at, progress) => self.note_batch(at, progress),
+            InletEvent::Statements(effect) => {
+                self.is_deferring = effect == WatermarkEffect::Defer;
+                if let Some(time) = self.deferred.take_if(|_| effect == WatermarkEffect::Release) {
+                    self.advance(STATEMENTS.to_owned(), time);
+                }
+            }
             InletEvent::Interrupted if self.reader == ReaderState::Ended => {}
             InletEvent::Interrupted => self.reader = ReaderState::Silent,
             InletEvent::Ended => self.reader = ReaderState::Ended,

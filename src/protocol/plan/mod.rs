@@ -28,8 +28,8 @@ pub use recursion::{RecursionNode, RecursionStep, StepKind};
 pub use rows::{ExpandNode, UnnestNode};
 pub use sink::{SinkLog, SinkMode, SinkNode, change};
 pub use time::{
-    AsOfNode, DerivedWatermark, DynamicFilterNode, EventTime, Expiry, ExpiryBound, FilterBound, INGESTED_AT, LateColumn, LateRowsNode,
-    SparedRows, TemporalJoinNode, TimeBound, TimeStep, TimeTerm, WatermarkDef, WatermarkLabel, WatermarkNode,
+    AsOfNode, DerivedWatermark, DynamicFilterNode, EVENT_TIME_CODEC, EventTime, Expiry, ExpiryBound, FilterBound, INGESTED_AT, LateColumn,
+    LateRowsNode, SparedRows, TemporalJoinNode, TimeBound, TimeStep, TimeTerm, WatermarkDef, WatermarkLabel, WatermarkNode,
 };
 
 use crate::catalog::ConnectorSpec;

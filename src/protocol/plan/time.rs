@@ -4,10 +4,16 @@
 //! of its columns holds a [`TimeBound`], the formula that derives it from the origins. At a job's output the origins are the positions of its columns.
 
 use super::ids::Id;
-use super::{Expr, OrderedRows};
+use super::{Expr, FragmentGraph, NodeKind, OrderedRows};
+use crate::codec::{added_in, since};
+use crate::{Catalog, RelationKind};
 use arrow::datatypes::{DataType, SchemaRef};
 use eddyline_types::{EdgeId, ObjectId, TableId};
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+/// From this codec version on, watermarks have a lateness, can be deferred, and know whether they are over processing time.
+pub const EVENT_TIME_CODEC: u8 = 17;
 
 /// What a relation declares or derives about time.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,6 +42,9 @@ pub struct WatermarkDef {
     pub advances_when_idle: bool,
     /// Rows further ahead of the wall clock are set aside.
     pub max_ahead_micros: Option<u64>,
+    /// The column is generated from `proctime()` alone. A row below the watermark is stamped again instead of being late.
+    #[serde(deserialize_with = "since::<17, _, _>", serialize_with = "added_in::<17, _, _>")]
+    pub is_processing_time: bool,
 }
 
 /// A non-decreasing function of a watermark.
@@ -135,7 +144,7 @@ pub struct LateColumn {
     pub position: usize,
     /// Its watermark.
     pub origin: u32,
-    /// While the input is idle, its watermark follows these, with which it is joined or united.
+    /// The watermarks of other inputs that reach this operator. While the input is idle, it follows those that it shares a closing window with.
     pub follows: Vec<u32>,
 }
 
@@ -251,6 +260,59 @@ pub struct AsOfNode {
     pub is_inclusive: bool,
     /// Columns of the right row.
     pub values: Vec<usize>,
+}
+
+impl FragmentGraph {
+    /// The bounds at which EMIT ON WINDOW CLOSE releases rows.
+    pub fn closing_bounds(&self) -> impl Iterator<Item = &TimeBound> {
+        self.fragments.iter().flat_map(|fragment| &fragment.chain).filter_map(|node| match &node.kind {
+            NodeKind::HashAgg(agg) => agg.closes.as_ref().map(|(_, bound)| bound),
+            NodeKind::DynamicFilter(filter) => {
+                if let FilterBound::Watermark(bound) = &filter.bound {
+                    Some(bound)
+                } else {
+                    None
+                }
+            }
+            _ => None,
+        })
+    }
+
+    /// The WATERMARK clause behind an origin, unless that is another job's watermark.
+    pub fn watermark_def(&self, origin: u32) -> Option<&WatermarkDef> {
+        self.fragments.iter().flat_map(|fragment| &fragment.chain).find_map(|node| match &node.kind {
+            NodeKind::Watermark(node) if node.origin == origin => Some(&node.def),
+            _ => None,
+        })
+    }
+}
+
+impl WatermarkDef {
+    /// See [`LateRowsNode::advances_after_micros`].
+    pub fn advances_after_micros(&self) -> Option<u64> {
+        self.idle_micros.filter(|_| self.advances_when_idle)
+    }
+}
+
+impl Catalog {
+    /// Copies the watermark options of a source into the plans that read it.
+    pub fn propagate_watermark(&mut self, source: ObjectId) {
+        let source = self.relations.get(&source).filter(|relation| relation.kind == RelationKind::Source);
+        let Some((source, def)) = source.and_then(|source| Some((source.id, source.time.watermark.as_ref()?))) else { return };
+        let is_outdated = |kind: &NodeKind| matches!(kind, NodeKind::Watermark(node) if node.relation == source && node.def != *def);
+        for job in self.jobs.values_mut() {
+            if !job.graph.fragments.iter().flat_map(|fragment| &fragment.chain).any(|node| is_outdated(&node.kind)) {
+                continue;
+            }
+            for node in Arc::make_mut(&mut Arc::make_mut(job).graph).fragments.iter_mut().flat_map(|fragment| &mut fragment.chain) {
+                match &mut node.kind {
+                    NodeKind::Watermark(node) if node.relation == source => node.def = def.clone(),
+                    NodeKind::LateRows(node) if node.relation == source => node.advances_after_micros = def.advances_after_micros(),
+                    _ => {}
+                }
+            }
+        }
+    }
 }
 
 impl DynamicFilterNode {

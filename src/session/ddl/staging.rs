@@ -12,7 +12,7 @@ use crate::write::commit::fail_point;
 use eddyline_env::{clock, random, spawn};
 use eddyline_protocol::catalog::{CatalogChange, secret_name};
 use eddyline_protocol::staging::Staging;
-use eddyline_protocol::{Catalog, ColumnDef, Relation};
+use eddyline_protocol::{Catalog, ColumnDef, Relation, RelationKind};
 use eddyline_raft_meta::command::NewRelation;
 use eddyline_serving::Cancel;
 use eddyline_sql::statement::NEW_RELATION;
@@ -131,6 +131,11 @@ pub(crate) async fn prepare_commit(session: &mut Session, cancel: &Cancel) -> Re
     session.view.check()
 }
 
+/// Whether a relation is a source that gets other watermark options.
+pub(super) fn changes_watermark(catalog: &Catalog, new: &Relation) -> bool {
+    new.kind == RelationKind::Source && catalog.relations.get(&new.id).is_some_and(|old| old.time != new.time)
+}
+
 /// The jobs that a commit gives another plan or parallelism.
 pub(crate) fn restarted_jobs(committed: &Catalog, draft: &Catalog, changes: &[CatalogChange]) -> BTreeSet<JobId> {
     let job = |change: &CatalogChange| match change {
@@ -138,7 +143,19 @@ pub(crate) fn restarted_jobs(committed: &Catalog, draft: &Catalog, changes: &[Ca
         CatalogChange::SetParallelism { relation, .. } => Some(JobId::from(*relation)),
         _ => None,
     };
-    changes.iter().filter_map(job).filter(|job| draft.jobs.get(job).is_some_and(|new| committed.jobs.get(job) != Some(new))).collect()
+    // The watermark options of a source are in the plans of its readers.
+    let readers = |change: &CatalogChange| match change {
+        CatalogChange::AlterTable { relation, .. } if changes_watermark(committed, relation) => {
+            draft.dependents(relation.id).map(|reader| JobId::from(reader.id)).filter(|job| committed.jobs.contains_key(job)).collect()
+        }
+        _ => Vec::new(),
+    };
+    changes
+        .iter()
+        .filter_map(job)
+        .chain(changes.iter().flat_map(readers))
+        .filter(|job| draft.jobs.get(job).is_some_and(|new| committed.jobs.get(job) != Some(new)))
+        .collect()
 }
 
 /// After DDL: discards what a transaction has left staged, and releases what the dropped relations held outside the catalog. Returns warnings.

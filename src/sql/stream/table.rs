@@ -12,6 +12,8 @@ use arrow::datatypes::{DataType, Field};
 use datafusion::common::DFSchema;
 use datafusion::logical_expr::Expr as Logical;
 use eddyline_expr::errors::from_datafusion;
+use eddyline_expr::processing_time::PROCTIME;
+use eddyline_expr::walk::Walk;
 use eddyline_protocol::catalog::{DEFAULT_SCHEMA, Index};
 use eddyline_protocol::constraint::{IndexMethod, KeyPart};
 use eddyline_protocol::plan::{LateColumn, MaterializeMode, MaterializeNode, Parallelism};
@@ -95,6 +97,12 @@ pub fn column_default(catalog: &Catalog, column: &ColumnDef) -> Result<eddyline_
     encode_expr(&stored_expr(text, &DFSchema::empty(), column, catalog, false)?, &DFSchema::empty())
 }
 
+/// Whether a column is generated from `proctime()` and no other column.
+pub(crate) fn is_processing_time(column: &ColumnDef) -> bool {
+    let expr = column.generated.as_ref().and_then(|text| stored_expr(text, &DFSchema::empty(), column, &Catalog::default(), true).ok());
+    expr.is_some_and(|expr| expr.has(|part| matches!(part, Logical::ScalarFunction(call) if call.name() == PROCTIME)))
+}
+
 /// A stored expression, planned without a session.
 fn stored_expr(text: &str, schema: &DFSchema, column: &ColumnDef, catalog: &Catalog, streaming: bool) -> Result<Logical> {
     standalone(&parse_stored_expr(text)?, schema, column, catalog, streaming)
@@ -124,6 +132,11 @@ pub(crate) fn standalone(
 
 /// The job of a table: what INSERT sends and what its connector reads, spread by the key, into the table.
 pub(crate) fn plan_table(_binder: &Binder<'_>, relation: &Relation) -> Result<FragmentGraph> {
+    table_graph(relation)
+}
+
+/// The same outside a statement.
+pub(crate) fn table_graph(relation: &Relation) -> Result<FragmentGraph> {
     if let Some(source) = relation.captured_from() {
         return super::capture::plan_table(relation, source);
     }
@@ -147,10 +160,16 @@ pub(crate) fn plan_table(_binder: &Binder<'_>, relation: &Relation) -> Result<Fr
         watermark.map_or(Ok(()), |(def, origin)| builder.push_watermark(&mut open, relation, def, origin))?;
         feeds.push(builder.close(open));
     }
-    let mut open = builder.receive(&feeds, stored.clone(), relation.key.clone())?;
+    // A key that is stamped again may belong to another shard afterwards.
+    let restamps_key = watermark.is_some_and(|(def, _)| def.is_processing_time && relation.key.contains(&def.column));
+    let mut open = builder.receive(&feeds, stored.clone(), if restamps_key { Vec::new() } else { relation.key.clone() })?;
     if let Some((def, origin)) = watermark {
         let column = LateColumn { column: def.column, position: def.column, origin, follows: Vec::new() };
         builder.push_late_rows(&mut open, relation, vec![column], None)?;
+    }
+    if restamps_key {
+        let stamped = builder.close(open);
+        open = builder.receive(&[stamped], stored.clone(), relation.key.clone())?;
     }
     builder.expiries.extend(retention(relation));
     builder.push_table(MAIN_TABLE, relation.name.clone(), stored.clone(), relation.key.clone(), relation.key.len());

@@ -7,16 +7,18 @@ use crate::encode::encode_expr;
 use crate::parse::{CreateTree, Named};
 use crate::statement::Bound;
 use crate::stream::lower;
+use crate::stream::table::is_processing_time;
 use crate::stream::time::monotone::fixed_length;
 use arrow::datatypes::{DataType, Field, Schema};
 use datafusion::common::DFSchema;
 use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::pg_types;
 use eddyline_expr::time_frames::is_time;
-use eddyline_protocol::plan::{INGESTED_AT, WatermarkDef};
+use eddyline_protocol::plan::{EVENT_TIME_CODEC, INGESTED_AT, WatermarkDef};
 use eddyline_protocol::{ColumnDef, Relation, RelationKind};
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, ObjectName};
+use std::collections::BTreeMap;
 
 const IDLE_TIMEOUT: &str = "watermark.idle_timeout";
 const ADVANCE: &str = "watermark.advance_when_idle";
@@ -31,12 +33,16 @@ fn invalid(message: impl Into<String>) -> Error {
     Error::user(SqlState::INVALID_PARAMETER_VALUE, message)
 }
 
+fn unknown_option(name: &str) -> Error {
+    let hint = format!("With a WATERMARK clause, there are {IDLE_TIMEOUT}, {ADVANCE} and {MAX_AHEAD}.");
+    invalid(format!("option \"{name}\" does not apply here")).with_hint(hint)
+}
+
 /// Gives a new source or table, which has its columns, what the statement says about time.
 pub(super) fn bind_time(binder: &Binder<'_>, tree: &CreateTree, relation: &mut Relation) -> Result<()> {
     let known: &[&str] = if tree.watermark.is_some() { &[IDLE_TIMEOUT, ADVANCE, MAX_AHEAD, RETENTION] } else { &[RETENTION] };
     if let Some(name) = tree.time_options.keys().find(|name| !known.contains(&name.as_str())) {
-        let hint = format!("With a WATERMARK clause, there are {IDLE_TIMEOUT}, {ADVANCE} and {MAX_AHEAD}.");
-        return Err(invalid(format!("option \"{name}\" does not apply here")).with_hint(hint));
+        return Err(unknown_option(name));
     }
     if let Some((column, expr)) = &tree.watermark {
         if !relation.append_only {
@@ -86,27 +92,72 @@ fn watermark(binder: &Binder<'_>, tree: &CreateTree, relation: &Relation, name: 
             .with_hint("Subtract the delay that you allow, as in ts - INTERVAL '5 seconds'."));
     }
     let own = DFSchema::try_from(Schema::new(vec![Field::new(&name.name, ty.clone(), true)])).map_err(from_datafusion)?;
-    let advances_when_idle = match tree.time_options.get(ADVANCE).map(|value| value.to_lowercase()).as_deref() {
-        None | Some("false" | "off") => false,
-        Some("true" | "on") => true,
-        Some(other) => return Err(invalid(format!("{ADVANCE} must be true or false, not \"{other}\""))),
+    let mut def = WatermarkDef {
+        column,
+        expr: encode_expr(&expr, &own)?,
+        idle_micros: Some(DEFAULT_IDLE_MICROS),
+        advances_when_idle: false,
+        max_ahead_micros: Some(DEFAULT_AHEAD_MICROS).filter(|_| !ty.is_integer()),
+        is_processing_time: binder.context.catalog.codec >= EVENT_TIME_CODEC && is_processing_time(&relation.columns[column]),
     };
-    let idle_micros = duration(binder, tree, IDLE_TIMEOUT, DEFAULT_IDLE_MICROS)?;
-    if advances_when_idle && (idle_micros.is_none() || !matches!(ty, DataType::Timestamp(..))) {
+    let options = tree.time_options.iter().filter(|(name, _)| *name != RETENTION);
+    set_options(binder, &mut def, ty, options.map(|(name, value)| (name.as_str(), Some(value.as_str()))))?;
+    Ok(def)
+}
+
+/// Whether an option is about time, and not for the connector.
+pub(super) fn is_time_option(name: &str) -> bool {
+    name.starts_with("watermark.") || name == RETENTION
+}
+
+/// Applies `ALTER ... SET` of options about time.
+pub(super) fn alter_options(binder: &Binder<'_>, relation: &mut Relation, changes: &BTreeMap<String, Option<String>>) -> Result<()> {
+    if changes.contains_key(RETENTION) {
+        return Err(Error::unsupported(format!("option \"{RETENTION}\" cannot be changed"))
+            .with_hint("Create another table, and INSERT INTO ... SELECT."));
+    }
+    let Some(def) = &mut relation.time.watermark else {
+        return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("{} \"{}\" has no watermark", relation.kind.name(), relation.name)));
+    };
+    let ty = &relation.columns[def.column].data_type;
+    set_options(binder, def, ty, changes.iter().map(|(name, value)| (name.as_str(), value.as_deref())))
+}
+
+/// Sets options of a watermark over a column of some type. `None` is an option's default.
+fn set_options<'o>(
+    binder: &Binder<'_>,
+    def: &mut WatermarkDef,
+    ty: &DataType,
+    options: impl Iterator<Item = (&'o str, Option<&'o str>)>,
+) -> Result<()> {
+    for (name, value) in options {
+        match name {
+            IDLE_TIMEOUT => def.idle_micros = duration(binder, name, value, DEFAULT_IDLE_MICROS)?,
+            MAX_AHEAD if value.is_none() && ty.is_integer() => {}
+            MAX_AHEAD => def.max_ahead_micros = duration(binder, name, value, DEFAULT_AHEAD_MICROS)?,
+            ADVANCE => {
+                def.advances_when_idle = match value.map(str::to_lowercase).as_deref() {
+                    None | Some("false" | "off") => false,
+                    Some("true" | "on") => true,
+                    Some(other) => return Err(invalid(format!("{ADVANCE} must be true or false, not \"{other}\""))),
+                }
+            }
+            _ => return Err(unknown_option(name)),
+        }
+    }
+    if def.advances_when_idle && (def.idle_micros.is_none() || !matches!(ty, DataType::Timestamp(..))) {
         return Err(invalid(format!("{ADVANCE} needs a timestamp column and an idle timeout")));
     }
-    let max_ahead_micros = duration(binder, tree, MAX_AHEAD, DEFAULT_AHEAD_MICROS)?;
-    if ty.is_integer() && max_ahead_micros.is_some() && tree.time_options.contains_key(MAX_AHEAD) {
+    if ty.is_integer() && def.max_ahead_micros.is_some() {
         return Err(invalid(format!("{MAX_AHEAD} needs a timestamp or date column"))
             .with_hint("Put the watermark on a generated column, such as ts timestamptz AS to_timestamp(seconds)."));
     }
-    let max_ahead_micros = max_ahead_micros.filter(|_| !ty.is_integer());
-    Ok(WatermarkDef { column, expr: encode_expr(&expr, &own)?, idle_micros, advances_when_idle, max_ahead_micros })
+    Ok(())
 }
 
 /// An option that is an interval or `off`, in microseconds.
-fn duration(binder: &Binder<'_>, tree: &CreateTree, option: &str, default: u64) -> Result<Option<u64>> {
-    let Some(text) = tree.time_options.get(option) else { return Ok(Some(default)) };
+fn duration(binder: &Binder<'_>, option: &str, text: Option<&str>, default: u64) -> Result<Option<u64>> {
+    let Some(text) = text else { return Ok(Some(default)) };
     if text.eq_ignore_ascii_case("off") {
         return Ok(None);
     }

@@ -1,7 +1,7 @@
 //! Where a job's watermarks start: at a source, at a table's writers, or at another job's output.
 //!
-//! Inputs whose watermarks meet in a window or a join form a group. An idle member follows the others, and sets aside what it gets below that.
-//! Inputs that only meet in a plain union or join stay apart: nothing there would justify a late row.
+//! An idle input follows those that it shares a closing window with, and sets aside what it gets for a closed one.
+//! Inputs that only meet in a union, or in state that is cleaned, stay apart: nothing there would justify a late row.
 
 use super::bounds::{closing_bound, state_bounds, watermarks};
 use crate::bind::parse_stored_expr;
@@ -68,7 +68,7 @@ fn change_inputs(plan: &mut StreamPlan, change: &mut dyn FnMut(&mut InputWaterma
     }
 }
 
-/// Numbers the origins of a finished tree, parts of which may be copies, and forms the groups.
+/// Numbers the origins of a finished tree, parts of which may be copies, and says which inputs follow which.
 pub(crate) fn group_inputs(tree: &mut StreamPlan) {
     let mut relations = Vec::new();
     change_inputs(tree, &mut |input| {
@@ -80,20 +80,17 @@ pub(crate) fn group_inputs(tree: &mut StreamPlan) {
     if relations.is_empty() {
         return;
     }
-    let mut groups: Vec<BTreeSet<u32>> = Vec::new();
-    visit(tree, &mut |node| {
-        let used: Vec<TimeBound> =
-            state_bounds(node).into_iter().map(|state| state.bound).chain(closing_bound(node).map(|(_, bound)| bound)).collect();
-        let own: BTreeSet<u32> = used.iter().flat_map(|bound| &bound.0).map(|term| term.origin).collect();
-        let merged = groups.extract_if(.., |group| !group.is_disjoint(&own)).flatten().chain(own.clone()).collect();
-        groups.push(merged);
-    });
+    let mut closing: Vec<BTreeSet<u32>> = Vec::new();
+    visit(tree, &mut |node| closing.extend(closing_bound(node).map(|(_, bound)| bound.0.iter().map(|term| term.origin).collect())));
     change_inputs(tree, &mut |input| {
         let relation = &input.relation;
         // Setting one half of an update aside would leave the other one behind.
         for column in input.columns.iter_mut().filter(|_| relation.append_only) {
-            let Some(group) = groups.iter().find(|group| group.contains(&column.origin)) else { continue };
-            column.follows = group.iter().copied().filter(|other| relations[*other as usize] != relation.id).collect();
+            let group: BTreeSet<u32> = closing.iter().filter(|origins| origins.contains(&column.origin)).flatten().copied().collect();
+            if group.is_empty() {
+                continue;
+            }
+            column.follows = group.into_iter().filter(|other| relations[*other as usize] != relation.id).collect();
             // A view's watermark may be that of a union with an idle input.
             input.is_checked |= !column.follows.is_empty() || relation.kind == RelationKind::MaterializedView;
         }
@@ -141,11 +138,11 @@ impl Builder {
     ) -> Result<()> {
         let schema = open.fragment.output_schema();
         let fields = vec![Field::new("column", DataType::Int32, false), Field::new("watermark", DataType::Int64, false)];
-        let def = relation.time.watermark.as_ref().filter(|def| def.advances_when_idle && read.is_none());
+        let def = relation.time.watermark.as_ref().filter(|_| read.is_none());
         let node = LateRowsNode {
             relation: relation.id,
             columns,
-            advances_after_micros: def.and_then(|def| def.idle_micros),
+            advances_after_micros: def.and_then(WatermarkDef::advances_after_micros),
             json: row_as_json(relation, &schema, read.unwrap_or(&all_columns(&schema)))?,
             state: self.table("watermarks", fields, vec![0], 0),
         };

@@ -5,6 +5,9 @@
 
 mod columns;
 mod constraints;
+mod options;
+
+pub(crate) use options::bind_options;
 
 use super::{create, drop, index, replace};
 use crate::bind::{Binder, dml};
@@ -114,8 +117,13 @@ fn finish_relation(binder: &Binder<'_>, new: &mut Relation) -> Result<()> {
     new.captured_from().map_or(Ok(()), |_| super::capture::check_columns(new))?;
     super::user_types::check_enum_columns(binder, new)?;
     check_generated(binder, new)?;
-    new.definition = format!("{};\n{}", new.definition, super::secrets::definition(new.kind, &binder.parsed.text));
+    append_statement(binder, new);
     Ok(())
+}
+
+/// Adds the statement to a relation's definition.
+fn append_statement(binder: &Binder<'_>, new: &mut Relation) {
+    new.definition = format!("{};\n{}", new.definition, super::secrets::definition(new.kind, &binder.parsed.text));
 }
 
 struct Altering<'a, 'b> {

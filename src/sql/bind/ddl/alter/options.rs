@@ -1,0 +1,49 @@
+//! `ALTER TABLE` and `ALTER SOURCE ... SET` for the options of a watermark. The jobs that compute the watermark restart with them.
+
+use crate::bind::Binder;
+use crate::bind::ddl::time;
+use crate::statement::{Bound, Ddl, DdlStep};
+use crate::stream::table::plan_table;
+use eddyline_protocol::catalog::CatalogChange;
+use eddyline_protocol::plan::EVENT_TIME_CODEC;
+use eddyline_protocol::rights::Object;
+use eddyline_protocol::{Relation, RelationKind};
+use eddyline_types::{Error, Result, SqlState};
+use sqlparser::ast::ObjectName;
+use std::collections::BTreeMap;
+
+/// By name; `None` restores the default.
+type OptionChanges = BTreeMap<String, Option<String>>;
+
+/// Binds a change of options. `configure` binds those of the connector.
+pub(crate) fn bind_options(
+    binder: &Binder<'_>,
+    kind: RelationKind,
+    name: &ObjectName,
+    changes: &OptionChanges,
+    configure: impl FnOnce(&OptionChanges) -> Result<Bound>,
+) -> Result<Bound> {
+    let (own, others): (OptionChanges, OptionChanges) = changes.clone().into_iter().partition(|(name, _)| time::is_time_option(name));
+    if own.is_empty() || kind == RelationKind::Sink {
+        return configure(changes);
+    }
+    let old = binder.relation(name)?;
+    binder.own(&Object::Relation(old.id))?;
+    if old.kind != kind {
+        return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" is not a {}", old.name, kind.name())));
+    }
+    let is_table = kind == RelationKind::Table;
+    if !is_table && binder.context.catalog.codec < EVENT_TIME_CODEC {
+        return Err(Error::unsupported("the watermark options of a source cannot be changed until all nodes are upgraded"));
+    }
+    let mut new = Relation::clone(&old);
+    time::alter_options(binder, &mut new, &own)?;
+    super::append_statement(binder, &mut new);
+    let graph = is_table.then(|| plan_table(binder, &new).map(Box::new)).transpose()?;
+    let mut steps = vec![DdlStep::Change(CatalogChange::AlterTable { relation: Box::new(new), graph, from: old.columns.clone() })];
+    if !others.is_empty() {
+        let Bound::Ddl(connector) = configure(&others)? else { return Err(Error::internal("a change of options is no DDL")) };
+        steps.extend(connector.steps);
+    }
+    Ok(Ddl::new(if is_table { super::TAG } else { "ALTER SOURCE" }, steps).into())
+}
