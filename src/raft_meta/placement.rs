@@ -80,6 +80,12 @@ pub fn place(catalog: &Catalog, jobs: &[BuildJob], running: &Places, nodes: &BTr
     places
 }
 
+/// The nodes that take part in a job: those with its shards, and those with shards that send to it, which need the way to the receivers.
+pub fn hosts(job: &Job, places: &Places) -> BTreeSet<NodeId> {
+    let fragments = job.graph.fragments.iter().map(|f| f.id).chain(job.graph.edges.iter().filter_map(sender));
+    fragments.filter_map(|id| places.get(&id)).flatten().copied().collect()
+}
+
 /// Whether jobs that run would be placed better if they were placed anew: fewer shards on nodes that are not to be used, or spread more evenly.
 pub fn would_gain(catalog: &Catalog, jobs: &[BuildJob], running: &Places, nodes: &BTreeSet<NodeId>) -> bool {
     let own: BTreeSet<FragmentId> = jobs.iter().flat_map(|j| &j.job.graph.fragments).map(|f| f.id).collect();

@@ -1,6 +1,7 @@
 """Databases at both ends. `tests/it/databases.rs` runs these tests from the folder above."""
 
 import contextlib
+from pathlib import Path
 
 import psycopg
 import pytest
@@ -65,8 +66,9 @@ class Eddyline(Server):
         return self.rows(f"VERIFY TABLE {table}")
 
     def resident_peak(self):
-        with open(f"/proc/{self.process.pid}/status") as status:
-            return next(int(line.split()[1]) << 10 for line in status if line.startswith("VmHWM"))
+        """Of the largest process."""
+        lines = [line for process in self.processes for line in Path(f"/proc/{process.pid}/status").read_text().splitlines()]
+        return max(int(line.split()[1]) << 10 for line in lines if line.startswith("VmHWM"))
 
 
 @pytest.fixture

@@ -1,9 +1,14 @@
-"""Servers for tests whose bytes come from outside producers. `tests/it/producers.rs` runs them."""
+"""Servers for tests whose bytes come from outside producers. `tests/it/producers.rs` runs them.
 
+With `TESTED_CLUSTER=1`, every `Server` is a cluster with two compute nodes.
+"""
+
+import contextlib
 import http.server
 import itertools
 import json
 import os
+import random
 import re
 import signal
 import socket
@@ -26,6 +31,9 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 PATIENCE = 60
 NUMBERS = itertools.count()
+IS_CLUSTER = bool(os.environ.get("TESTED_CLUSTER"))
+# Below those that the system gives to outgoing connections, which could take the port of a node that is down.
+NODE_PORTS = itertools.cycle(random.sample(range(12_000, 30_000), 4000))
 
 
 def free_port():
@@ -46,22 +54,78 @@ def until(probe, expected, seconds=PATIENCE):
         time.sleep(0.05)
 
 
+def node_port():
+    for port in NODE_PORTS:
+        with socket.socket() as probe, contextlib.suppress(OSError):
+            probe.bind(("127.0.0.1", port))
+            return port
+
+
+def launch(arguments, variables):
+    command = [os.environ["TESTED_PROGRAM"], "standalone", "--log", os.environ.get("TESTED_LOG", "error"), *arguments]
+    command += ["--pg-listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0"]
+    return subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env=os.environ | variables)
+
+
+def addresses_when_ready(process, *schemes):
+    addresses = {}
+    while not addresses.keys() >= set(schemes):
+        line = process.stdout.readline()
+        assert line, "the server ended before it was ready"
+        addresses.update(re.findall(r"(postgres|http)://(?:root@)?([\d.:]+)", line))
+    return addresses
+
+
+class Nodes:
+    """The processes of a cluster, with the methods of one process: they end together."""
+
+    ROLES = ("meta,compactor", "compute", "compute", "frontend")
+
+    def __init__(self, folder, ports, variables):
+        shared = ["--meta", f"127.0.0.1:{ports[0]}", "--store-url", f"{folder}/store"]
+        self.all = [
+            launch([*shared, "--roles", roles, "--listen", f"127.0.0.1:{port}", "--data-dir", f"{folder}/node-{number}"], variables)
+            for number, (roles, port) in enumerate(zip(self.ROLES, ports, strict=True))
+        ]
+
+    def kill(self):
+        for process in self.all:
+            process.kill()
+
+    def terminate(self):
+        for process in reversed(self.all):
+            process.terminate()
+            process.wait()
+
+    def wait(self, timeout=PATIENCE):
+        """Waits for the first node to end, kills the others, and returns the exit status of the first."""
+        ended = until(lambda: [process.returncode for process in self.all if process.poll() is not None], bool, timeout)
+        self.kill()
+        for process in self.all:
+            process.wait()
+        return ended[0]
+
+
 class Server:
     def __init__(self, folder, **variables):
         self.folder = folder
+        self.ports = [node_port() for _ in Nodes.ROLES] if IS_CLUSTER else None
         self.start(**variables)
 
     def start(self, **variables):
-        command = [os.environ["TESTED_PROGRAM"], "standalone", "--log", "error", "--data-dir", self.folder]
-        command += ["--pg-listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0"]
-        self.process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env=os.environ | variables)
-        addresses = {}
-        while len(addresses) < 2:
-            line = self.process.stdout.readline()
-            assert line, "the server ended before it was ready"
-            addresses.update(re.findall(r"(postgres|http)://(?:root@)?([\d.:]+)", line))
-        self.url, self.http = f"postgres://root@{addresses['postgres']}/dev", f"http://{addresses['http']}"
+        self.process = Nodes(self.folder, self.ports, variables) if IS_CLUSTER else launch(["--data-dir", self.folder], variables)
+        *others, frontend = self.processes = self.process.all if IS_CLUSTER else [self.process]
+        try:
+            self.addresses = [*(addresses_when_ready(node, "http") for node in others), addresses_when_ready(frontend, "postgres", "http")]
+        except BaseException:
+            self.kill()
+            raise
+        self.url, self.http = f"postgres://root@{self.addresses[-1]['postgres']}/dev", f"http://{self.addresses[-1]['http']}"
         self.connection = psycopg.connect(self.url, autocommit=True)
+
+    def metrics(self):
+        """What Prometheus scrapes from all nodes."""
+        return "".join(requests.get(f"http://{node['http']}/metrics", timeout=PATIENCE).text for node in self.addresses)
 
     def kill(self):
         self.process.kill()

@@ -45,7 +45,7 @@ pub(super) struct Fleet {
     expected: BTreeSet<NodeId>,
     expected_until_us: u64,
     places: Places,
-    /// The nodes that have shards of a job.
+    /// The nodes that build a job and get its barriers: see [`placement::hosts`].
     hosts: BTreeMap<JobId, BTreeSet<NodeId>>,
     rounds: BTreeMap<Epoch, Round>,
     builds: BTreeMap<BuildTarget, Order>,
@@ -101,7 +101,7 @@ impl Fleet {
         jobs.iter().filter_map(|job| self.hosts.get(job)).flatten().copied().collect()
     }
 
-    /// Those of the jobs that a node has shards of.
+    /// Those of the jobs that a node hosts.
     fn here(&self, node: NodeId, jobs: &[JobId]) -> Vec<JobId> {
         jobs.iter().copied().filter(|job| self.hosts.get(job).is_some_and(|hosts| hosts.contains(&node))).collect()
     }
@@ -145,8 +145,7 @@ impl Coordinator {
         let fleet = &mut self.fleet;
         let places = placement::place(&self.catalog, &jobs, &fleet.places, &usable);
         for build in &jobs {
-            let own = build.job.graph.fragments.iter().filter_map(|f| places.get(&f.id));
-            fleet.hosts.insert(build.job.id, own.flatten().copied().collect());
+            fleet.hosts.insert(build.job.id, placement::hosts(&build.job, &places));
         }
         let ids: Vec<JobId> = jobs.iter().map(|j| j.job.id).collect();
         let hosts = fleet.hosts_of(&ids);
