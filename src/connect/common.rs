@@ -90,7 +90,7 @@ pub(crate) struct StrictReader(pub(crate) Box<dyn SourceReader>);
 impl SourceReader for StrictReader {
     async fn next(&mut self, max_rows: usize) -> Result<Option<SourceBatch>> {
         let batch = self.0.next(max_rows).await?;
-        match batch.as_ref().and_then(|b| b.errors.first()) {
+        match batch.as_ref().and_then(|b| b.errors.iter().find(|record| !eddyline_formats::MissingColumns::is_warning(record))) {
             None => Ok(batch),
             Some(error) => Err(Error::user(SqlState::INVALID_TEXT, format!("a record cannot be read: {}", error.message))
                 .with_detail(error.source_position.clone().unwrap_or_default())),
@@ -174,6 +174,10 @@ impl SinkWriter for ThrottledWriter {
             left -= due;
         }
         self.writer.write(changes).await
+    }
+
+    fn set_event_times(&mut self, times: &[(usize, i64)]) {
+        self.writer.set_event_times(times);
     }
 
     async fn commit(&mut self, end: i64) -> Result<()> {

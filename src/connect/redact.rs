@@ -38,18 +38,25 @@ impl Redactor {
     /// For the secrets that `declared` names, whose values are in `revealed`, and for the credentials in all options.
     pub fn new(declared: &ConnectorSpec, revealed: &ConnectorSpec) -> Self {
         let given = declared.options.values().zip(&revealed.options);
-        let mut values = Vec::new();
+        let mut secrets = Vec::new();
+        let mut inline = Vec::new();
         for (declared, (name, value)) in given.chain(declared.encode_options.values().zip(&revealed.encode_options)) {
             if secret_name(declared).is_some() {
                 // Connectors strip the trailing slash of a URL, and show it without its password.
                 let forms = [value.as_str(), &redacted(name, value)].map(|form| form.trim().trim_end_matches('/').to_owned());
-                values.extend(forms.into_iter().filter(|form| !form.is_empty()));
+                secrets.extend(forms.into_iter().filter(|form| !form.is_empty()));
             }
-            values.extend(credentials(name, value).into_iter().flat_map(|range| echoes(&value[range])));
+            inline.extend(credentials(name, value).into_iter().flat_map(|range| echoes(&value[range])));
         }
-        let values: BTreeSet<_> = values.into_iter().map(|value| (Reverse(value.len()), value)).collect();
-        IN_USE.lock().unwrap_or_else(PoisonError::into_inner).values.extend(values.iter().cloned());
-        Redactor { values }
+        let mut redactor = Redactor { values: secrets.into_iter().map(|value| (Reverse(value.len()), value)).collect() };
+        // Inline values follow when a connector opens: those of every refused statement would fill the memory.
+        redactor.keep_out_of_logs();
+        redactor.values.extend(inline.into_iter().map(|value| (Reverse(value.len()), value)));
+        redactor
+    }
+
+    fn keep_out_of_logs(&self) {
+        IN_USE.lock().unwrap_or_else(PoisonError::into_inner).values.extend(self.values.iter().cloned());
     }
 
     pub(crate) fn text(&self, text: &str) -> String {
@@ -74,11 +81,13 @@ impl Redactor {
 
     /// Redacts the errors of a reader, including that of opening it.
     pub fn reader(self, opened: Result<Box<dyn SourceReader>>) -> Result<Box<dyn SourceReader>> {
+        self.keep_out_of_logs();
         Ok(Box::new(Redacted { inner: self.result(opened)?, redactor: self }))
     }
 
     /// Redacts the errors of a writer, including that of opening it.
     pub fn writer(self, opened: Result<Box<dyn SinkWriter>>) -> Result<Box<dyn SinkWriter>> {
+        self.keep_out_of_logs();
         Ok(Box::new(Redacted { inner: self.result(opened)?, redactor: self }))
     }
 }

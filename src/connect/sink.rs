@@ -105,6 +105,9 @@ pub trait SinkWriter: Send {
     /// one is asked for its position.
     async fn write(&mut self, changes: Changes) -> Result<Written>;
 
+    /// For a sink into a table: how far event time is in some of its columns once the next commit is done. A commit without changes may follow.
+    fn set_event_times(&mut self, _times: &[(usize, i64)]) {}
+
     /// For a transactional writer: commits all that was written, which ends at this position. After an error the outcome is unknown.
     async fn commit(&mut self, _end: i64) -> Result<()> {
         Ok(())

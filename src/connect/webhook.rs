@@ -148,6 +148,7 @@ pub fn webhook_rows<'h>(
     defaults: &Defaults,
     header: impl Fn(&str) -> Option<&'h str>,
     body: &[u8],
+    observe: impl FnOnce(&mut Columns),
 ) -> Result<RecordBatch> {
     let webhook = WebhookSpec::parse(&crate::common::of_source(spec)?.own)?;
     webhook.check(&header, body)?;
@@ -191,6 +192,7 @@ pub fn webhook_rows<'h>(
         });
         appended.map_err(|(error, _)| error.context(format_args!("row {}", at + 1)))?;
     }
+    observe(&mut columns);
     columns.finish()
 }
 
@@ -217,7 +219,7 @@ mod tests {
     use eddyline_protocol::ColumnDef;
 
     fn webhook_rows<'h>(spec: &ConnectorSpec, header: impl Fn(&str) -> Option<&'h str>, body: &[u8]) -> Result<RecordBatch> {
-        super::webhook_rows(spec, &Defaults::new(), header, body)
+        super::webhook_rows(spec, &Defaults::new(), header, body, |_| {})
     }
 
     fn spec(options: &[(&str, &str)]) -> ConnectorSpec {

@@ -8,9 +8,13 @@ use crate::users::user;
 use actix_web::{HttpRequest, web};
 use bytes::{Bytes, BytesMut};
 use eddyline_env::{clock, spawn};
+use eddyline_formats::{Columns, MissingColumns};
+use eddyline_protocol::ErrorRecord;
 use eddyline_session::{Charge, Frontend, Protocol, Session, SessionOptions};
-use eddyline_types::{Error, ErrorKind, SqlState};
+use eddyline_types::{Error, ErrorKind, ObjectId, SqlState};
 use futures::StreamExt;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::ops::Deref;
 use std::sync::Arc;
@@ -24,6 +28,8 @@ pub(crate) struct App {
     pub(crate) frontend: Frontend,
     pub(crate) options: Options,
     slots: Arc<Semaphore>,
+    /// By webhook table.
+    missing_columns: Mutex<BTreeMap<ObjectId, MissingColumns>>,
 }
 
 /// The right to work; held until the answer is sent.
@@ -32,7 +38,17 @@ pub(crate) type Slot = OwnedSemaphorePermit;
 impl App {
     pub(crate) fn new(frontend: Frontend, options: Options) -> Self {
         let slots = Arc::new(Semaphore::new(options.max_requests.max(1)));
-        App { frontend, options, slots }
+        App { frontend, options, slots, missing_columns: Mutex::default() }
+    }
+
+    /// The warnings about columns of a webhook table that no field of its requests fills.
+    pub(crate) fn missing_columns(&self, table: ObjectId, columns: &mut Columns) -> Vec<ErrorRecord> {
+        let mut tables = self.missing_columns.lock();
+        if !tables.contains_key(&table) {
+            let catalog = self.frontend.catalog();
+            tables.retain(|known, _| catalog.relations.contains_key(known));
+        }
+        tables.entry(table).or_default().observe(columns, || None)
     }
 
     /// Waits for a slot.

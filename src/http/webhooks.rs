@@ -28,7 +28,9 @@ pub(crate) async fn post(
     let spec = app.frontend.authorizer(&app.frontend.catalog()).connector(&relation, spec)?.spec;
     let body = app.body(&request, payload).await?;
     let defaults = eddyline_session::column_defaults(&app.frontend.default_catalog(), &spec.columns);
-    let rows = eddyline_connect::webhook_rows(&spec, &defaults, |name| request.headers().get(name)?.to_str().ok(), &body)
+    let mut warnings = Vec::new();
+    let observe = |columns: &mut eddyline_formats::Columns| warnings = app.missing_columns(relation.id, columns);
+    let rows = eddyline_connect::webhook_rows(&spec, &defaults, |name| request.headers().get(name)?.to_str().ok(), &body, observe)
         .map_err(|e| Failure { status: (e.sqlstate().0 == "28000").then_some(actix_web::http::StatusCode::UNAUTHORIZED), ..e.into() })?;
     if rows.num_rows() == 0 {
         return Ok(HttpResponse::Ok().json(json!({ "rows": 0 })));
@@ -36,10 +38,12 @@ pub(crate) async fn post(
     let slot = app.admit().await?;
     let mut session = app.session(&request, None, vec![])?;
     let name = RelationName::parse(&path);
+    let table = relation.id;
     let done = app.work(async move {
         let _slot = slot;
         let columns: Vec<String> = rows.schema().fields().iter().map(|f| f.name().clone()).collect();
         let (count, epoch) = session.insert(&name.quoted(), &columns, rows).await?;
+        session.record_warnings(table, warnings).await;
         Ok(json!({ "rows": count, "epoch": epoch.0 }))
     });
     Ok(HttpResponse::Ok().json(done.await?))

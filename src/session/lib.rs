@@ -6,6 +6,9 @@
 //! This crate speaks no protocol: parameters come in as Arrow arrays of one row, results go out as Arrow batches. Layer 5, see
 //! docs/decisions/0004-session-crate.md.
 
+// The proof that a statement's future is `Send` goes through all of the syntax tree.
+#![recursion_limit = "256"]
+
 mod audit;
 pub mod budget;
 mod capture_host;

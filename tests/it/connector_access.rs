@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use tokio_postgres::{AsyncMessage, Client, NoTls};
 
 const MARKER: &str = "Hush5f1c";
-const USER: &str = "CREATE USER u PASSWORD 'u'; CREATE SCHEMA AUTHORIZATION u; GRANT CREATE ON DATABASE dev TO u; \
+const USER: &str = "CREATE USER u; CREATE SCHEMA AUTHORIZATION u; GRANT CREATE ON DATABASE dev TO u; \
                     CREATE TABLE t (id int PRIMARY KEY, body text); INSERT INTO t VALUES (1, 'a'); GRANT SELECT ON t TO u";
 
 /// A server that notes what it receives.
@@ -170,11 +170,12 @@ async fn every_file_that_an_option_names_follows_the_file_rules() {
     let root = server.connect().await;
     run(&root, USER).await;
     let user = login(&server, "u", "u").await.expect("u");
+    run(&root, "CREATE TABLE log (a int) APPEND ONLY; GRANT SELECT ON log TO u").await;
     let other = Mock::refusing();
     let (host, port) = other.address.split_once(':').expect("an address");
     let kafka = format!("connector = 'kafka', topic = 't', properties.bootstrap.server = '{}'", other.address);
     let statements = |option: &str, path: &str| match option {
-        "schema.location" => ["SOURCE u.s (a int)", "SOURCE u.s (*)", "SINK u.s AS SELECT 1 AS a"]
+        "schema.location" => ["SOURCE u.s (a int)", "SOURCE u.s (*)", "SINK u.s FROM log"]
             .map(|what| format!("CREATE {what} WITH ({kafka}) FORMAT PLAIN ENCODE AVRO (schema.location = '{path}')"))
             .to_vec(),
         "ssl.root.cert" => vec![
@@ -245,7 +246,8 @@ async fn wildcards_follow_no_link_out_and_enter_no_folder_with_an_underscore() {
 #[tokio::test]
 async fn the_region_and_the_bucket_do_not_choose_the_host() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (store, other) = (Mock::refusing(), Mock::refusing());
+    let store = Mock::refusing();
+    let other = Mock::refusing();
     let server = Server::start_with(dir.path(), &["--store-endpoints", &format!("http://{}", store.address)], &[]);
     run(&server.connect().await, USER).await;
     let user = login(&server, "u", "u").await.expect("u");
@@ -258,11 +260,11 @@ async fn the_region_and_the_bucket_do_not_choose_the_host() {
         assert_eq!(refused(&user, &sql).await.0, "22023", "{path}");
     }
     let sql = format!(
-        "CREATE SINK u.s AS SELECT 1 AS a WITH (connector = 's3', s3.bucket_name = 'b', s3.region_name = 'x@{}/', \
+        "CREATE SINK u.s FROM t WITH (connector = 's3', force_append_only = 'true', s3.bucket_name = 'b', s3.region_name = 'x@{}/', \
          s3.credentials.access = 'a', s3.credentials.secret = 'b') FORMAT PLAIN ENCODE JSON",
         other.address
     );
-    assert_eq!(refused(&user, &sql).await.0, "22023");
+    assert!(refused(&user, &sql).await.1.contains("region"));
     assert_eq!(other.received(), "");
 }
 
@@ -273,7 +275,8 @@ async fn the_credentials_of_a_connection_stay_with_its_address() {
     let root = server.connect().await;
     run(&root, &format!("{USER}; CREATE SECRET word AS '{MARKER}'")).await;
     let user = login(&server, "u", "u").await.expect("u");
-    let (home, away) = (Mock::redis(), Mock::redis());
+    let home = Mock::redis();
+    let away = Mock::redis();
     let (host, port) = away.address.split_once(':').expect("an address");
     let moved = format!("redis.url = 'redis://{}'", away.address);
     for (name, password) in [("inline", format!("'{MARKER}'")), ("sealed", "SECRET word".to_owned())] {
@@ -346,7 +349,8 @@ struct Logged {
 
 impl Logged {
     fn start(dir: &Path) -> Logged {
-        let (pg, http) = (free_address(), free_address());
+        let pg = free_address();
+        let http = free_address();
         let log = std::fs::File::create(dir.join("log")).expect("a file");
         let mut command = program();
         command.args(["standalone", "--pg-listen", &pg, "--http-listen", &http, "--log", "debug", "--data-dir"]).arg(dir.join("data"));
@@ -429,9 +433,10 @@ async fn no_credential_is_shown_anywhere() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = Logged::start(dir.path());
     let root = server.connect("root").await;
-    run(&root, &format!("{USER}; ALTER USER root PASSWORD 'root'; CREATE USER other PASSWORD '{MARKER}'")).await;
+    run(&root, &format!("{USER}; ALTER USER root PASSWORD 'root'; ALTER USER u PASSWORD 'u'; CREATE USER other PASSWORD '{MARKER}'")).await;
     let user = server.connect("u").await;
-    let (web, redis) = (Mock::refusing(), Mock::redis());
+    let web = Mock::refusing();
+    let redis = Mock::redis();
     let url = format!("http://a:{MARKER}@{}/in?token={MARKER}", web.address);
     let model = format!("{{\"api_base\": \"http://{}\", \"model\": \"m\", \"api_key\": \"{MARKER}\"}}", web.address);
     let relations = [
@@ -502,7 +507,9 @@ async fn no_credential_is_shown_anywhere() {
     let call = "openai_embedding('{\"connection\": \"model\"}', body)";
     for query in [
         "SELECT * FROM plain".to_owned(),
+        "SELECT * FROM bucket".to_owned(),
         "SELECT embed('a')".to_owned(),
+        format!("SELECT id, (SELECT {call} FROM t x WHERE x.id = t.id LIMIT 1) FROM t"),
         format!("SELECT {call} FROM t"),
         format!("SELECT {call} FROM (VALUES ('a')) v (body)"),
         format!("SELECT id FROM t WHERE vector_norm({call}) > 0"),
@@ -519,7 +526,11 @@ async fn no_credential_is_shown_anywhere() {
         ];
         statements.extend(forms.map(|form| format!("{form} {query}")));
     }
-    statements.extend([format!("EXPLAIN UPDATE t SET body = {call}::text"), format!("EXPLAIN DELETE FROM t WHERE {call} IS NULL")]);
+    statements.extend([
+        format!("EXPLAIN INSERT INTO t SELECT id, {call}::text FROM t"),
+        format!("EXPLAIN UPDATE t SET body = {call}::text"),
+        format!("EXPLAIN DELETE FROM t WHERE {call} IS NULL"),
+    ]);
     statements.extend(relations.iter().map(|(kind, name, _)| format!("SHOW CREATE {kind} {name}")));
     statements.push("EXPLAIN ANALYZE MATERIALIZED VIEW embedded".into());
     statements.push("SELECT pg_get_viewdef(oid) FROM pg_class WHERE relkind IN ('v', 'm')".into());

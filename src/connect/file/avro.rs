@@ -66,7 +66,7 @@ impl AvroFile {
             if !(0..opener.columns.len()).any(is_filled) {
                 return Ok(Err(Error::user(SqlState::DATA_EXCEPTION, "the file has none of the columns")));
             }
-            errors = opener.missing_columns(is_filled, None);
+            errors = opener.missing_columns(is_filled, &container.reader.field_names(), None);
             (state.at, state.line) = (container.header_bytes as u64, 1);
         }
         let (buffer, budget) = (head.slice((state.at as usize).min(head.len())..), opener.spec.decompression_limit(state.size));

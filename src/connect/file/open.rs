@@ -89,11 +89,16 @@ impl Opener {
     }
 
     /// The notes that the file lacks columns, unless they have a default.
-    pub(super) fn missing_columns(&self, is_filled: impl Fn(usize) -> bool, line: Option<u64>) -> Vec<ErrorRecord> {
+    pub(super) fn missing_columns(&self, is_filled: impl Fn(usize) -> bool, fields: &[&str], line: Option<u64>) -> Vec<ErrorRecord> {
         let missing = self.columns.iter().enumerate().filter(|(at, column)| !is_filled(*at) && !self.defaults.contains_key(&column.name));
         let note = |(_, ColumnDef { name, .. }): (usize, &ColumnDef)| {
             let error =
                 Error::user(SqlState::UNDEFINED_COLUMN, format!("the file has no column \"{name}\"; it is NULL in all rows of the file"));
+            let unused = fields.iter().copied().filter(|field| !self.columns.iter().any(|column| column.name.eq_ignore_ascii_case(field)));
+            let error = match eddyline_formats::MissingColumns::similar_field(name, unused) {
+                Some(field) => error.with_hint(format!("Perhaps you meant the field \"{field}\".")),
+                None => error,
+            };
             decode_error("decode", &error, Some(name.clone()), &self.split(), line, None)
         };
         missing.map(note).collect()
@@ -241,7 +246,9 @@ impl Opener {
             if let Lines::Csv(decoder) = &lines
                 && !decoder.header().is_empty()
             {
-                errors = self.missing_columns(|column| decoder.mapping().iter().any(|(filled, _)| *filled == column), Some(line - 1));
+                let fields: Vec<&str> = decoder.header().iter().map(String::as_str).collect();
+                errors =
+                    self.missing_columns(|column| decoder.mapping().iter().any(|(filled, _)| *filled == column), &fields, Some(line - 1));
             }
         }
         let (size, known) = (known.size, known.bytes.get(state.at as usize..).unwrap_or_default().to_vec());

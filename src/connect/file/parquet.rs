@@ -119,7 +119,7 @@ impl ParquetFile {
         }
         let has_path =
             |column: usize| binding.source_of(column).is_some_and(|(field, path)| has_path(fields.field(field).data_type(), path));
-        let errors = if state.at == 0 { opener.missing_columns(has_path, None) } else { Vec::new() };
+        let errors = if state.at == 0 { opener.missing_columns(has_path, &names, None) } else { Vec::new() };
         let total_rows = metadata.metadata().file_metadata().num_rows().max(0) as u64;
         let builder = ParquetRecordBatchStreamBuilder::new_with_metadata(reader, metadata).with_projection(mask);
         Ok(ParquetFile {

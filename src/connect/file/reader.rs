@@ -10,6 +10,7 @@ use crate::{Defaults, Offsets, ReaderStart, SourceBatch, SourceReader, decode_er
 use arrow::array::RecordBatch;
 use async_trait::async_trait;
 use eddyline_env::clock::{self, Instant};
+use eddyline_formats::MissingColumns;
 use eddyline_objects::{ObjectInfo, Objects};
 use eddyline_protocol::catalog::schema_of;
 use eddyline_protocol::{ColumnDef, ConnectorSpec};
@@ -52,6 +53,7 @@ pub(crate) struct FileReader {
     has_watermark: bool,
     /// Files of the first listing that are still too young to be read. Later ones hold no watermark back, or a steady writer always would.
     settling: Vec<String>,
+    missing_columns: MissingColumns,
 }
 
 impl FileReader {
@@ -83,6 +85,7 @@ impl FileReader {
             is_unfinished: false,
             has_watermark: source.has_watermark,
             settling: Vec::new(),
+            missing_columns: MissingColumns::default(),
         })
     }
 
@@ -130,7 +133,10 @@ impl FileReader {
     /// The next batch of the file that is open; its offsets are remembered.
     async fn read_current(&mut self, max_rows: usize) -> Result<Option<SourceBatch>> {
         let Some(file) = &mut self.current else { return Ok(None) };
-        let batch = file.next(max_rows).await?;
+        let mut batch = file.next(max_rows).await?;
+        if let (OpenFile::Text(file), Some(batch)) = (file, &mut batch) {
+            batch.errors.extend(file.missing_columns(&mut self.missing_columns));
+        }
         match &batch {
             None => (self.current, self.unsettled) = (None, self.unsettled || self.is_unfinished),
             Some(batch) => {

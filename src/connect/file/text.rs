@@ -12,7 +12,7 @@ use eddyline_formats::convert::of_record;
 use eddyline_formats::csv::{CsvDecoder, Split};
 use eddyline_formats::json::split::{Layout, separators, value_end};
 use eddyline_formats::json::{self, JsonReader};
-use eddyline_formats::{Columns, Datum, Problem};
+use eddyline_formats::{Columns, Datum, MissingColumns, Problem};
 use eddyline_protocol::ErrorRecord;
 use eddyline_protocol::report::MAX_RECORDS_PER_EPOCH;
 use eddyline_types::{Error, Result, SqlState};
@@ -148,6 +148,14 @@ impl TextFile {
             }
         }
         Ok(None)
+    }
+
+    /// The warnings about columns that no field of the last batch fills. A CSV file's header has told them already.
+    pub(super) fn missing_columns(&mut self, missing: &mut MissingColumns) -> Vec<ErrorRecord> {
+        match self.lines {
+            Lines::Json(..) => missing.observe(&mut self.columns, || Some(serde_json::json!({ "file": self.split }).to_string())),
+            Lines::Csv(_) => Vec::new(),
+        }
     }
 
     fn fetch_ahead(&mut self) {

@@ -319,7 +319,7 @@ impl KafkaReader {
     }
 
     fn emit(&mut self) -> Result<Option<SourceBatch>> {
-        let (errors, offsets) = (std::mem::take(&mut self.rows.errors), std::mem::take(&mut self.changed));
+        let (errors, offsets) = (self.rows.take_errors(), std::mem::take(&mut self.changed));
         let (rows, weights) = self.rows.decoder.columns.finish_changes()?;
         self.told = (self.ends(), self.outage.clone());
         let (progress, ends) = (self.progress(), self.told.0.clone());

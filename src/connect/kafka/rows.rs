@@ -6,7 +6,7 @@ use crate::{Defaults, error_at};
 use eddyline_env::clock::{self, Instant};
 use eddyline_formats::convert::{Row, Ticks};
 use eddyline_formats::decoder::{self, DecodeFailure, Decoder};
-use eddyline_formats::{Columns, Datum, SchemaSource};
+use eddyline_formats::{Columns, Datum, MissingColumns, SchemaSource};
 use eddyline_protocol::{ConnectorSpec, ErrorRecord};
 use eddyline_types::{Error, Result};
 use rdkafka::Message;
@@ -43,6 +43,7 @@ pub(super) struct MessageRows {
     impatient_until: Option<Instant>,
     /// Schemas that the registry does not have, and when they are asked for again.
     missing: Vec<(u32, Instant)>,
+    missing_columns: MissingColumns,
 }
 
 pub(super) fn position(topic: &str, partition: i32, offset: i64) -> serde_json::Value {
@@ -54,7 +55,17 @@ impl MessageRows {
         let included: Vec<usize> = spec.include.iter().map(|(column, _)| *column).collect();
         let decoder = spec.format.decoder(Columns::of_source(source, defaults, &included))?;
         let (errors, asking, missing) = (Vec::new(), Pending::idle(), Vec::new());
-        Ok(MessageRows { spec, decoder, errors, is_ordered: false, asking, unknown_since: None, impatient_until: None, missing })
+        Ok(MessageRows {
+            spec,
+            decoder,
+            errors,
+            is_ordered: false,
+            asking,
+            unknown_since: None,
+            impatient_until: None,
+            missing,
+            missing_columns: MissingColumns::default(),
+        })
     }
 
     pub(super) fn take(&mut self, message: &impl Message) -> Taken {
@@ -71,6 +82,13 @@ impl MessageRows {
                 Taken::Done
             }
         }
+    }
+
+    /// The error records of the batch, with the warnings about columns that no field fills.
+    pub(super) fn take_errors(&mut self) -> Vec<ErrorRecord> {
+        let position = || Some(serde_json::json!({ "topic": self.spec.topic }).to_string());
+        self.errors.extend(self.missing_columns.observe(&mut self.decoder.columns, position));
+        std::mem::take(&mut self.errors)
     }
 
     /// Lets the schemas that were missing a while ago be asked for again.

@@ -70,6 +70,7 @@ pub(crate) async fn set_secret(
 fn is_one_request(catalog: &Catalog, steps: &[DdlStep]) -> bool {
     match steps {
         [DdlStep::Change(CatalogChange::AlterTable { relation, graph: Some(_), .. })] => catalog.indexes(relation.id).next().is_none(),
+        [DdlStep::Change(CatalogChange::AlterTable { relation, .. })] => !staging::changes_watermark(catalog, relation),
         [] | [DdlStep::Create(_) | DdlStep::Change(_) | DdlStep::Drop { .. }] => true,
         _ => false,
     }

@@ -60,7 +60,9 @@ pub(crate) fn bind_object(binder: &Binder<'_>, tree: &ObjectTree) -> Result<Boun
         ObjectTree::BackUp { name } => Ok(Bound::BackUp { name: name.clone() }),
         ObjectTree::DropBackup { name } => Ok(Bound::DropBackup { name: name.clone() }),
         ObjectTree::Node(order) => Ok(Bound::Node(*order)),
-        ObjectTree::Configure { kind, name, changes } => configure(binder, *kind, name, changes),
+        ObjectTree::Configure { kind, name, changes } => {
+            super::alter::bind_options(binder, *kind, name, changes, |rest| configure(binder, *kind, name, rest))
+        }
         ObjectTree::Replay { is_late: true, from, into, condition } => {
             super::time::replay_late_rows(binder, from, into.as_ref().unwrap_or(from), condition.as_deref())
         }

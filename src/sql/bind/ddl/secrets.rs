@@ -3,8 +3,12 @@
 //! A credential is the value of an option of a connector, a part of one, an option of `openai_embedding()`, or what follows the name of a
 //! secret or a role. The work is done on tokens, so it also covers a statement that is cut off, and a definition that an earlier release damaged.
 
+use crate::bind::expr::embeddings::{as_call, endpoint_of};
 use crate::parse::{ObjectTree, Positions, Tree, Words, parse};
+use datafusion::common::tree_node::Transformed;
+use datafusion::logical_expr::{Expr, LogicalPlan, lit};
 use eddyline_expr::functions::EMBEDDING;
+use eddyline_expr::walk::{Walk, WalkPlan};
 use eddyline_protocol::connector::options::{self, OptionType, REDACTED};
 use eddyline_protocol::{Catalog, Relation, RelationKind};
 use eddyline_types::json::{self, Json, Kind};
@@ -136,9 +140,10 @@ fn embedding_options(text: &str, is_argument: bool) -> Option<Cow<'_, str>> {
         shown.extend_from_slice(if shown.is_empty() { b"{".as_slice() } else { b", " });
         json::print::write_string(name, &mut shown);
         shown.extend_from_slice(b": ");
-        match value.kind() {
-            Kind::Number if redacted == given => shown.extend_from_slice(given.as_bytes()),
-            _ => json::print::write_string(&redacted, &mut shown),
+        if value.kind() == Kind::Number && redacted == given {
+            shown.extend_from_slice(given.as_bytes());
+        } else {
+            json::print::write_string(&redacted, &mut shown);
         }
     }
     Some(if is_options && is_changed { Cow::Owned(format!("{}}}", String::from_utf8_lossy(&shown))) } else { Cow::Borrowed(text) })
@@ -354,7 +359,7 @@ pub(crate) fn may_be_credential(text: &str, at: usize) -> bool {
     let words: Vec<String> = Words { text: statement, at: 0 }.map(|(word, _)| word).collect();
     let has = |any: &[&str]| words.iter().any(|word| any.contains(&word.as_str()));
     let nouns = ["secret", "user", "role", "source", "sink", "connection", "connector", "password"];
-    let takes_credentials = has(&[EMBEDDING]) || has(&["create", "alter"]) && has(&nouns);
+    let takes_credentials = has(&[EMBEDDING]) || may_hold_credentials(statement) && has(&nouns);
     takes_credentials && first_value(statement).is_some_and(|value| start + value <= at)
 }
 
@@ -394,6 +399,17 @@ pub fn redacted_catalog(catalog: &Catalog) -> Catalog {
         *value = options::redacted(name, value).into_owned();
     }
     shown
+}
+
+/// A plan as EXPLAIN may show it. A call of `openai_embedding()` has the options of its connection, so only the model is left of them.
+pub(crate) fn redacted_plan(plan: &LogicalPlan) -> Option<LogicalPlan> {
+    let redact = |mut part: Expr| {
+        let model = as_call(&part).map(|[options, _]| endpoint_of(options).ok().and_then(|mut endpoint| endpoint.options.remove("model")));
+        let (Some(model), Expr::ScalarFunction(call)) = (model, &mut part) else { return Ok(Transformed::no(part)) };
+        call.args[0] = lit(model.unwrap_or_default());
+        Ok(Transformed::yes(part))
+    };
+    plan.clone().map_all_up(|node| node.map_own(|expr| expr.map_up(redact))).ok().map(|plan| plan.data)
 }
 
 /// The connection that a definition names, and the options that it gives itself. The relation's other options are the connection's.
@@ -474,6 +490,7 @@ mod tests {
             "SELECT 1 CREATE SECRET s AS 'hush'",
             "CREATE SECRET s AS hush",
             "ALTER USER u PASSWORD hush",
+            "ALTR USER u PASSWORD 'hush",
             "ALTER USER u PASSWORD 'hush",
         ] {
             let shown = format!("{} {:?}", unparsed_without_secrets(text), parse(text).unwrap_err());
