@@ -5,7 +5,8 @@
 //! caught at the call and attributed to the level, with a sample of the input that led to them.
 
 use crate::dispatch::Outputs;
-use crate::figures::{OperatorFigures, ShardFigures, add};
+use crate::expansion::Expansion;
+use crate::figures::{OperatorFigures, ShardFigures, add, get};
 use crate::memory::StateMemory;
 use crate::records::ErrorLog;
 use crate::state::StateReader;
@@ -24,6 +25,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 const TURN_NANOS: u64 = 1_000_000;
 /// Rows of the sample in an attribution.
 const SAMPLE_ROWS: usize = 3;
+/// A larger sample is left out.
+const SAMPLE_BYTES: usize = 1 << 20;
+/// From here on the size of rows says more about their memory than their number does.
+const WIDE_ROW_BYTES: usize = 1024;
 
 /// A failure with whom it is attributed to.
 #[derive(Debug)]
@@ -53,6 +58,10 @@ struct Level {
     rows_in: metrics::Counter,
     rows_out: metrics::Counter,
     is_sink: bool,
+    /// If it can make any number of bytes of one row: from which width of its output rows, in bytes, that is watched.
+    expands_from: Option<usize>,
+    /// Whether it has emitted something for the chunk that is being worked off.
+    has_emitted: bool,
 }
 
 impl Level {
@@ -120,6 +129,8 @@ pub struct Chain {
     job: String,
     /// An operator itself has failed, as opposed to a read or a send on its behalf.
     is_broken: bool,
+    /// Set when the state is loaded.
+    expansion: Option<Expansion>,
 }
 
 impl Chain {
@@ -130,9 +141,26 @@ impl Chain {
         let rows_in = metrics::counter!("eddyline_operator_rows_in_total", "job" => job.to_owned(), "operator" => label.clone());
         let rows_out = metrics::counter!("eddyline_operator_rows_out_total", "job" => job.to_owned(), "operator" => label.clone());
         let is_sink = operator.is_sink();
+        let expands_from = match name {
+            "Project" | "Expand" | "Unnest" => Some(0),
+            // A join watches the number of its rows itself.
+            _ if name.ends_with("Join") => Some(WIDE_ROW_BYTES),
+            _ => None,
+        };
         let name: Arc<str> = label.into();
         let figures = Arc::new(OperatorFigures { name: name.clone(), ..OperatorFigures::default() });
-        self.levels.push(Level { operator, name, figures, cx: OpContext::default(), sample: None, rows_in, rows_out, is_sink });
+        self.levels.push(Level {
+            operator,
+            name,
+            figures,
+            cx: OpContext::default(),
+            sample: None,
+            rows_in,
+            rows_out,
+            is_sink,
+            expands_from,
+            has_emitted: false,
+        });
     }
 
     /// Whether an operator itself has failed. Operators do no I/O, so the same input would fail again.
@@ -152,6 +180,7 @@ impl Chain {
 
     /// Loads the state of all operators.
     pub async fn load(&mut self, around: &mut Surroundings) -> Result<(), Failure> {
+        self.expansion = Some(around.memory.expansion(&self.job));
         for level in 0..self.levels.len() {
             loop {
                 match self.call(level, around, |operator, cx| operator.step(cx))? {
@@ -173,6 +202,7 @@ impl Chain {
         if level >= self.levels.len() {
             return emit(chunk, around).await;
         }
+        self.expansion.iter_mut().for_each(Expansion::begin_chunk);
         self.enter(level, port, chunk, around)?;
         self.drain(level, around).await
     }
@@ -197,6 +227,7 @@ impl Chain {
             watermarks = std::mem::take(&mut level.cx.watermarks);
             level.figures.tell_watermarks(level.operator.watermarks(), &self.job);
         }
+        self.expansion.iter_mut().for_each(Expansion::close_epoch);
         Ok(watermarks)
     }
 
@@ -279,6 +310,15 @@ impl Chain {
             add(&around.figures.rows_out, chunk.num_rows() as u64);
         }
         slot.sample = Some(chunk.clone());
+        slot.has_emitted = false;
+        if let Some(expansion) = self.expansion.as_mut().filter(|expansion| expansion.is_watched()) {
+            let growth = |level: &Level| (level.operator.memory_bytes() as u64).saturating_sub(get(&level.figures.state_bytes));
+            if let Err(error) = expansion.note_input(chunk.size_bytes(), || self.levels.iter().map(growth).sum()) {
+                self.is_broken = true;
+                self.levels[level].sample = None;
+                return Err(self.failure(level, error));
+            }
+        }
         let fails = eddyline_env::failpoint::hit_labelled("actors_operator", &self.job);
         self.call(
             level,
@@ -294,10 +334,21 @@ impl Chain {
                 Step::Again => around.breathe().await,
                 Step::Need(requests) => self.supply(level, requests, around).await?,
                 Step::Emit(chunk) => {
-                    self.levels[level].gave(chunk.num_rows());
+                    let slot = &mut self.levels[level];
+                    slot.gave(chunk.num_rows());
+                    if let (Some(width), Some(expansion)) = (slot.expands_from, &mut self.expansion)
+                        && std::mem::replace(&mut slot.has_emitted, true)
+                    {
+                        let bytes = chunk.size_bytes();
+                        expansion.note_output(if bytes >= width * chunk.num_rows() { bytes } else { 0 });
+                    }
                     if level + 1 == self.levels.len() {
                         emit(chunk, around).await?;
                     } else {
+                        // One chunk may become millions of rows that never leave the chain.
+                        if self.levels[level].expands_from.is_some() {
+                            around.breathe().await;
+                        }
                         level += 1;
                         self.enter(level, 0, chunk, around)?;
                     }
@@ -357,6 +408,9 @@ impl Chain {
     fn failure(&self, level: usize, error: Error) -> Failure {
         let slot = &self.levels[level];
         let sample = match &slot.sample {
+            Some(chunk) if chunk.slice(0, chunk.num_rows().min(SAMPLE_ROWS)).size_bytes() > SAMPLE_BYTES => {
+                format!("\ninput: {} rows", chunk.num_rows())
+            }
             Some(chunk) => {
                 let head = chunk.slice(0, chunk.num_rows().min(SAMPLE_ROWS));
                 match arrow::util::pretty::pretty_format_batches(&[head.batch().clone()]) {

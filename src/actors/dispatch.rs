@@ -20,6 +20,9 @@ use std::sync::Arc;
 /// Rows that one message should carry under load.
 pub const TARGET_ROWS: usize = 4096;
 
+/// Bytes at which a message is sent, however few its rows.
+const TARGET_BYTES: usize = 1 << 20;
+
 /// Whether shard `from` of `senders` has a channel to shard `to` of `receivers`. Every receiver has at least one channel, or it would see no barrier.
 pub fn is_connected(dispatch: &Dispatch, from: u32, senders: u32, to: u32, receivers: u32) -> bool {
     match dispatch {
@@ -41,16 +44,21 @@ pub struct Outlet {
     pub credits: Arc<Credits>,
     pending: Vec<Chunk>,
     pending_rows: usize,
+    pending_bytes: usize,
 }
 
 impl Outlet {
     /// A channel with nothing pending.
     pub fn new(shard: u32, channel: u32, to: Arc<dyn Post>, credits: Arc<Credits>) -> Self {
-        Outlet { shard, channel, to, credits, pending: Vec::new(), pending_rows: 0 }
+        Outlet { shard, channel, to, credits, pending: Vec::new(), pending_rows: 0, pending_bytes: 0 }
     }
 
     fn add(&mut self, chunk: Chunk) {
         self.pending_rows += chunk.num_rows();
+        // A full chunk is sent at once, and measured then.
+        if self.pending_rows < TARGET_ROWS / 2 {
+            self.pending_bytes += chunk.size_bytes();
+        }
         self.pending.push(chunk);
     }
 }
@@ -202,12 +210,13 @@ impl Outputs {
     async fn post_pending(&mut self, at_least: usize) -> Result<()> {
         for edge in &mut self.edges {
             for outlet in &mut edge.outlets {
-                if outlet.pending_rows < at_least.max(1) {
+                if outlet.pending_rows < at_least.max(1) && outlet.pending_bytes < TARGET_BYTES {
                     continue;
                 }
                 let chunk = Chunk::concat(&edge.schema, &outlet.pending)?;
                 outlet.pending.clear();
                 outlet.pending_rows = 0;
+                outlet.pending_bytes = 0;
                 let (rows, bytes) = (chunk.num_rows(), chunk.size_bytes());
                 let permit = match outlet.credits.try_take(rows, bytes) {
                     Some(permit) => permit,

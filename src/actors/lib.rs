@@ -1,7 +1,7 @@
 //! The stream engine: the task of a shard, its actor shell, dispatch and the worker that builds domains. The sole home of actix.
 //!
 //! What happens to rows is in `eddyline_operators`. Reading order: [`message`], [`credit`], [`aligner`], [`dispatch`] (how rows travel); [`chain`],
-//! [`inlet`], [`state`], [`records`] and [`task`] (the loop of one shard); [`hub`], [`collector`], [`uploads`], [`delivery`], `embedder`, [`builder`] and [`worker`] (all shards of a node, and meta); [`exchange`] (shards of other nodes);
+//! [`expansion`], [`inlet`], [`state`], [`records`] and [`task`] (the loop of one shard); [`hub`], [`collector`], [`uploads`], [`delivery`], `embedder`, [`builder`] and [`worker`] (all shards of a node, and meta); [`exchange`] (shards of other nodes);
 //! [`host`], `shard` and `arbiters` (where it runs); [`compaction`] (the store's background work).
 //! Actix is known to `shard`, `arbiters` and `compaction` only.
 
@@ -16,6 +16,7 @@ pub mod delivery;
 pub mod dispatch;
 mod embedder;
 pub mod exchange;
+pub mod expansion;
 pub mod figures;
 pub mod host;
 pub mod hub;

@@ -3,8 +3,11 @@
 //! A shard tells what it holds at every barrier. When all hold too much, each gives its part back at its next checkpoint: then its tables have all that it
 //! forgets. What is needed again is read from them.
 
-use std::sync::Arc;
+use crate::expansion::{Expansion, JobExpansion};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 
 /// What is left of the limit after an eviction: it costs a copy of what stays, so it should not be needed at every checkpoint.
 const LEFT: f64 = 0.75;
@@ -15,6 +18,8 @@ pub struct StateMemory {
     held: AtomicU64,
     /// The limit of the whole process while it holds more, or 0.
     exceeded: AtomicU64,
+    /// By job.
+    expansions: Mutex<BTreeMap<String, Weak<JobExpansion>>>,
 }
 
 /// One shard's part.
@@ -26,7 +31,12 @@ pub struct Share {
 impl StateMemory {
     /// Memory of at most about `limit` bytes.
     pub fn new(limit: u64) -> Arc<Self> {
-        Arc::new(StateMemory { limit: AtomicU64::new(limit), held: AtomicU64::new(0), exceeded: AtomicU64::new(0) })
+        Arc::new(StateMemory {
+            limit: AtomicU64::new(limit),
+            held: AtomicU64::new(0),
+            exceeded: AtomicU64::new(0),
+            expansions: Mutex::default(),
+        })
     }
 
     /// What all shards may hold together.
@@ -52,6 +62,15 @@ impl StateMemory {
     /// What all shards hold.
     pub fn held(&self) -> u64 {
         self.held.load(Ordering::Relaxed)
+    }
+
+    /// What watches the expansion of input chunks in a new shard of a job.
+    pub fn expansion(&self, job: &str) -> Expansion {
+        let mut all = self.expansions.lock();
+        all.retain(|_, shared| shared.strong_count() > 0);
+        let shared = all.get(job).and_then(Weak::upgrade).unwrap_or_default();
+        all.insert(job.to_owned(), Arc::downgrade(&shared));
+        Expansion::new(shared, eddyline_operators::process_memory_limit() as u64)
     }
 
     /// The part of a new shard, which holds nothing yet.

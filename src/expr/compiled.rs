@@ -3,9 +3,12 @@
 //! The whole batch is evaluated at once. When that fails because of some row's data, the batch is halved until the rows that
 //! fail stand alone: those are NULL in the result and are reported, all others keep their values. A failure that is not about data
 //! (a broken invariant, an unknown function) fails the call.
+//!
+//! A batch whose intermediate values are too large is evaluated in parts: see [`crate::memory`].
 
 use crate::encode::{decode, positional_schema};
 use crate::errors::{from_datafusion, is_row_error};
+use crate::memory;
 use crate::walk::Walk;
 use crate::windows::narrowed;
 use arrow::array::{Array, ArrayRef, RecordBatch, new_null_array};
@@ -38,6 +41,9 @@ pub struct RowError {
 pub struct CompiledExpr {
     kind: Kind,
     data_type: DataType,
+    /// See [`memory::repeated_constant_bytes`].
+    constant_bytes: usize,
+    has_side_effects: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -67,6 +73,17 @@ pub fn executable(expr: Expr) -> datafusion::common::Result<Expr> {
     Ok(replaced?.data)
 }
 
+/// The result of an expression with one value per row, if it fits into the current allowance of memory.
+pub fn into_column(value: ColumnarValue, rows: usize) -> Result<ArrayRef> {
+    match value {
+        ColumnarValue::Array(array) => memory::check().map(|()| array),
+        ColumnarValue::Scalar(value) => {
+            memory::reserve(value.size().saturating_sub(size_of::<ScalarValue>()).saturating_mul(rows))?;
+            value.to_array_of_size(rows).map_err(from_datafusion)
+        }
+    }
+}
+
 impl CompiledExpr {
     /// Compiles an encoded expression (`protocol::plan::Expr::bytes`) for input columns `input` (columns are referred to by position).
     pub fn compile(expr: &[u8], input: &Schema) -> Result<Self> {
@@ -94,7 +111,12 @@ impl CompiledExpr {
             Kind::Constant(value) => value.data_type(),
             Kind::Physical(p) => p.data_type(schema.as_arrow()).map_err(from_datafusion)?,
         };
-        Ok(CompiledExpr { kind, data_type })
+        let (constant_bytes, has_side_effects) = match &kind {
+            Kind::Column(_) => (0, false),
+            Kind::Constant(value) => (value.size().saturating_sub(size_of::<ScalarValue>()), false),
+            Kind::Physical(p) => (memory::repeated_constant_bytes(p.as_ref()), memory::has_side_effects(p.as_ref())),
+        };
+        Ok(CompiledExpr { kind, data_type, constant_bytes, has_side_effects })
     }
 
     /// Compiles an encoded expression for batches that hold only the columns that it refers to: returns their positions in `input`, in
@@ -142,7 +164,15 @@ impl CompiledExpr {
 
     /// One value per row, or the error of some failing row: for statements, where an error ends the statement.
     pub fn evaluate_strict(&self, batch: &RecordBatch) -> Result<ArrayRef> {
+        if self.as_column().is_some() {
+            return self.evaluate_whole(batch);
+        }
+        memory::evaluate_in_parts(batch, self.has_side_effects, |part| self.evaluate_whole(part))
+    }
+
+    fn evaluate_whole(&self, batch: &RecordBatch) -> Result<ArrayRef> {
         let rows = batch.num_rows();
+        memory::reserve(self.constant_bytes.saturating_mul(rows))?;
         let physical = match &self.kind {
             Kind::Column(i) => return Ok(batch.column(*i).clone()),
             Kind::Constant(value) => return value.to_array_of_size(rows).map_err(from_datafusion),
@@ -151,10 +181,7 @@ impl CompiledExpr {
         if rows == 0 {
             return Ok(arrow::array::new_empty_array(&self.data_type));
         }
-        let array = match physical.evaluate(batch).map_err(from_datafusion)? {
-            ColumnarValue::Array(array) => array,
-            ColumnarValue::Scalar(value) => value.to_array_of_size(rows).map_err(from_datafusion)?,
-        };
+        let array = into_column(physical.evaluate(batch).map_err(from_datafusion)?, rows)?;
         if array.len() != rows {
             return Err(Error::internal(format!("an expression gave {} values for {rows} rows", array.len())));
         }

@@ -152,7 +152,10 @@ impl Formula {
             Operand::Column(at) => Ok(columns[at].clone()),
             Operand::Parameter(at) => match parameters.get(at) {
                 Some(given) if rows == 1 => Ok(given.clone()),
-                Some(given) => Ok(take(given, &UInt32Array::from_value(0, rows), None)?),
+                Some(given) => {
+                    crate::memory::reserve_copies(given, rows)?;
+                    Ok(take(given, &UInt32Array::from_value(0, rows), None)?)
+                }
                 None => Err(Error::internal("a parameter has no value")),
             },
         };

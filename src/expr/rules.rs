@@ -13,15 +13,8 @@ use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
 use std::sync::Arc;
 
 /// Rules without which some plans cannot run.
-pub const REQUIRED: [&str; 7] = [
-    "replace_distinct_aggregate",
-    "eliminate_limit",
-    "join_selection",
-    "OutputRequirements",
-    "EnsureRequirements",
-    "EnsureCooperative",
-    "SanityCheckPlan",
-];
+pub const REQUIRED: [&str; 6] =
+    ["replace_distinct_aggregate", "eliminate_limit", "join_selection", "EnsureRequirements", "EnsureCooperative", "SanityCheckPlan"];
 
 /// Logical rules that make plans faster.
 pub const LOGICAL: [&str; 10] = [
@@ -49,16 +42,19 @@ pub fn logical(is_chosen: &dyn Fn(&str) -> bool) -> Vec<Arc<dyn OptimizerRule + 
     rules.into_iter().map(|rule| Arc::new(Guarded(rule)) as _).collect()
 }
 
-/// The same for physical rules.
-pub fn physical(is_chosen: &dyn Fn(&str) -> bool) -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
+/// The same for physical rules. `enforcement` places sorts and exchanges instead of `EnsureRequirements`, which trusts unproven sort orders.
+pub fn physical(is_chosen: &dyn Fn(&str) -> bool, enforcement: PhysicalRule) -> Vec<PhysicalRule> {
     let mut rules = PhysicalOptimizer::new().rules;
     rules.retain(|rule| REQUIRED.contains(&rule.name()) || (PHYSICAL.contains(&rule.name()) && is_chosen(rule.name())));
-    // Projections are merged before sorts are placed: a filter that has absorbed one no longer reports which columns are constant.
+    // Projections are merged first: afterwards operators are no longer adjacent.
     let merging = rules.extract_if(.., |rule| rule.name() == "ProjectionPushdown").last();
-    let place = rules.iter().position(|rule| rule.name() == "EnsureRequirements").unwrap_or(0);
-    rules.splice(place..place, merging);
+    let place = rules.iter().position(|rule| rule.name() == "EnsureRequirements").expect("DataFusion has this rule");
+    rules.splice(place..=place, merging.into_iter().chain([enforcement]));
     rules
 }
+
+/// A rule that rewrites physical plans.
+pub type PhysicalRule = Arc<dyn PhysicalOptimizerRule + Send + Sync>;
 
 /// A rule of DataFusion, kept away from the plans that it gets wrong.
 #[derive(Debug)]

@@ -94,6 +94,7 @@ impl Node {
     /// Starts everything; returns when the node answers. The error is one line for the user.
     pub async fn start(config: Config) -> Result<Node> {
         eddyline_env::metrics::install();
+        eddyline_session::budget::set_process_limit(config.memory_limit_bytes as usize);
         create_data_dir(&config.data_dir)?;
         let tls = config.cluster.as_ref().and_then(|cluster| cluster.tls.as_ref());
         let tls = tls.map(|files| Tls::load(&files.certificate, &files.key, &files.authority)).transpose().map_err(plain)?;

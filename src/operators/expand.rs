@@ -2,19 +2,18 @@
 
 use super::linear::{Project, stateless};
 use super::{OpContext, Operator, StateRows, Step};
-use arrow::array::{Array, ArrayRef, AsArray, Int64Array, RecordBatch, UInt32Array, new_null_array};
-use arrow::compute::take;
+use arrow::array::{Int64Array, RecordBatch};
 use arrow::datatypes::SchemaRef;
+use eddyline_expr::unnest::Unnesting;
 use eddyline_protocol::Barrier;
 use eddyline_protocol::plan::{ExpandNode, UnnestNode};
-use eddyline_types::{Chunk, Error, Result};
-use std::collections::VecDeque;
+use eddyline_types::{Chunk, Result};
 use std::sync::Arc;
 
 /// Gives each chunk through several projections.
 pub struct Expand {
     projects: Vec<Project>,
-    /// The chunk, and how many projections it went through.
+    /// The chunk, and how many projections it was given to.
     pending: Option<(Chunk, usize)>,
 }
 
@@ -34,12 +33,14 @@ impl Operator for Expand {
 
     fn step(&mut self, cx: &mut OpContext) -> Result<Step> {
         while let Some((chunk, next)) = &mut self.pending {
+            if let Some(current) = next.checked_sub(1)
+                && let Step::Emit(part) = self.projects[current].step(cx)?
+            {
+                return Ok(Step::Emit(part));
+            }
             let Some(project) = self.projects.get_mut(*next) else { break };
             *next += 1;
             project.push(0, chunk.clone(), cx)?;
-            if let Step::Emit(chunk) = project.step(cx)? {
-                return Ok(Step::Emit(chunk));
-            }
         }
         self.pending = None;
         Ok(Step::Done)
@@ -54,84 +55,46 @@ impl Operator for Expand {
     }
 }
 
-/// Rows of an output chunk, if lists are short.
+/// Rows of an output chunk, at most.
 const OUTPUT_ROWS: usize = 4096;
 
 /// Gives each row once for every element of its lists.
 pub struct Unnest {
     node: UnnestNode,
     schema: SchemaRef,
-    output: VecDeque<Chunk>,
+    /// The input chunk, and what is left of it.
+    pending: Option<(Chunk, Unnesting)>,
 }
 
 impl Unnest {
     /// Emits chunks of schema `output`.
     pub fn new(node: &UnnestNode, output: SchemaRef) -> Self {
-        Unnest { node: node.clone(), schema: output, output: VecDeque::new() }
-    }
-
-    /// The output of rows `rows`, each with its element's number.
-    fn build(&self, chunk: &Chunk, rows: &[u32], elements: &[i64]) -> Result<Chunk> {
-        let picks = UInt32Array::from(rows.to_vec());
-        let mut columns: Vec<ArrayRef> = Vec::with_capacity(self.node.columns.len() + 1);
-        for (column, is_list) in &self.node.columns {
-            let column = chunk.column(*column);
-            if !is_list {
-                columns.push(take(column, &picks, None)?);
-                continue;
-            }
-            let list = column.as_list_opt::<i32>().ok_or_else(|| Error::internal("only lists have elements"))?;
-            let element = |(row, element): (&u32, &i64)| {
-                let row = *row as usize;
-                let is_there = list.is_valid(row) && *element < i64::from(list.value_length(row));
-                is_there.then(|| (i64::from(list.value_offsets()[row]) + element) as u32)
-            };
-            let picks: UInt32Array = rows.iter().zip(elements).map(element).collect();
-            columns.push(if list.values().is_empty() {
-                new_null_array(list.values().data_type(), rows.len())
-            } else {
-                take(list.values(), &picks, None)?
-            });
-        }
-        if self.node.numbered {
-            columns.push(Arc::new(Int64Array::from(elements.to_vec())));
-        }
-        let batch = RecordBatch::try_new(self.schema.clone(), columns)?;
-        let weights = chunk.weights().map(|w| rows.iter().map(|r| w[*r as usize]).collect::<Vec<i64>>());
-        Ok(match weights {
-            Some(weights) => Chunk::new(batch, weights.into())?,
-            None => Chunk::append_only(batch),
-        })
+        Unnest { node: node.clone(), schema: output, pending: None }
     }
 }
 
 impl Operator for Unnest {
     fn push(&mut self, _port: usize, chunk: Chunk, _cx: &mut OpContext) -> Result<()> {
-        let lists: Vec<&ArrayRef> = self.node.columns.iter().filter(|(_, is_list)| *is_list).map(|(c, _)| chunk.column(*c)).collect();
-        let (mut rows, mut elements) = (Vec::new(), Vec::new());
-        for row in 0..chunk.num_rows() {
-            let length = |list: &&ArrayRef| match list.as_list_opt::<i32>() {
-                Some(l) if l.is_valid(row) => i64::from(l.value_length(row)),
-                _ => 0,
-            };
-            for element in 0..lists.iter().map(length).max().unwrap_or(0) {
-                rows.push(row as u32);
-                elements.push(element);
-                if rows.len() == OUTPUT_ROWS {
-                    self.output.push_back(self.build(&chunk, &rows, &elements)?);
-                    rows.clear();
-                    elements.clear();
-                }
-            }
-        }
-        if !rows.is_empty() {
-            self.output.push_back(self.build(&chunk, &rows, &elements)?);
-        }
+        let columns = self.node.columns.iter().map(|(column, is_list)| (chunk.column(*column).clone(), *is_list)).collect();
+        let unnesting = Unnesting::new(columns, chunk.num_rows())?;
+        self.pending = Some((chunk, unnesting));
         Ok(())
     }
 
     fn step(&mut self, _cx: &mut OpContext) -> Result<Step> {
-        Ok(self.output.pop_front().map_or(Step::Done, Step::Emit))
+        let Some((chunk, unnesting)) = &mut self.pending else { return Ok(Step::Done) };
+        let Some(mut part) = unnesting.next_part(OUTPUT_ROWS)? else {
+            self.pending = None;
+            return Ok(Step::Done);
+        };
+        if self.node.numbered {
+            part.columns.push(Arc::new(Int64Array::from(part.elements)));
+        }
+        let batch = RecordBatch::try_new(self.schema.clone(), part.columns)?;
+        Ok(Step::Emit(match chunk.weights() {
+            Some(weights) => Chunk::new(batch, Int64Array::from_iter_values(part.rows.values().iter().map(|row| weights[*row as usize])))?,
+            None => Chunk::append_only(batch),
+        }))
     }
 
     fn supply(&mut self, rows: StateRows, _cx: &mut OpContext) -> Result<()> {

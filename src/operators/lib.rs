@@ -24,6 +24,7 @@ pub mod state;
 mod testing;
 pub mod time;
 
+pub use eddyline_expr::memory::limit as process_memory_limit;
 pub use from_plan::{ShardSpec, chain_operator, head_operator};
 pub use models::embedding_queue::EmbeddingQueue;
 pub use operator::{InletEvent, OpContext, Operator, StateRequest, StateRows, Step};

@@ -4,6 +4,7 @@ use super::{OpContext, Operator, StateRows, Step, row_errors};
 use arrow::array::{Array, AsArray, Int64Array};
 use arrow::datatypes::{FieldRef, Schema, SchemaRef};
 use eddyline_expr::CompiledExpr;
+use eddyline_expr::memory::Splitter;
 use eddyline_protocol::catalog::ROW_ID;
 use eddyline_protocol::{Barrier, Expr};
 use eddyline_types::{Chunk, Epoch, Error, Result};
@@ -59,10 +60,12 @@ impl Operator for Filter {
     }
 }
 
-/// Computes columns.
+/// Computes columns. A chunk whose values are large comes out in several parts.
 pub struct Project {
     exprs: Vec<(CompiledExpr, String)>,
     schema: SchemaRef,
+    splitter: Splitter,
+    /// Input rows that are not computed yet.
     pending: Option<Chunk>,
 }
 
@@ -72,25 +75,35 @@ impl Project {
         let compile =
             |(e, field): (&Expr, &FieldRef)| Ok((CompiledExpr::compile(&e.bytes, input)?.giving(field.data_type()), e.text.clone()));
         let exprs = exprs.iter().zip(output.fields()).map(compile).collect::<Result<_>>()?;
-        Ok(Project { exprs, schema: row_errors::nullable(&output), pending: None })
+        Ok(Project { exprs, schema: row_errors::nullable(&output), splitter: Splitter::default(), pending: None })
     }
 }
 
 impl Operator for Project {
-    fn push(&mut self, _port: usize, chunk: Chunk, cx: &mut OpContext) -> Result<()> {
-        let mut columns = Vec::with_capacity(self.exprs.len());
-        let mut errors = Vec::new();
-        for (expr, text) in &self.exprs {
-            columns.push(expr.evaluate(chunk.batch(), &mut errors)?);
-            row_errors::record(cx, text, &chunk, &errors);
-            errors.clear();
-        }
-        self.pending = Some(chunk.with_columns(self.schema.clone(), columns)?);
+    fn push(&mut self, _port: usize, chunk: Chunk, _cx: &mut OpContext) -> Result<()> {
+        self.pending = Some(chunk);
         Ok(())
     }
 
-    fn step(&mut self, _cx: &mut OpContext) -> Result<Step> {
-        Ok(give(&mut self.pending))
+    fn step(&mut self, cx: &mut OpContext) -> Result<Step> {
+        let Some(chunk) = self.pending.take().filter(|chunk| !chunk.is_empty()) else { return Ok(Step::Done) };
+        let available = chunk.num_rows();
+        let (rows, (part, results)) = self.splitter.next(available, |rows| {
+            let part = if rows == available { chunk.clone() } else { chunk.slice(0, rows) };
+            let evaluate = |(expr, _): &(CompiledExpr, String)| {
+                let mut errors = Vec::new();
+                Ok((expr.evaluate(part.batch(), &mut errors)?, errors))
+            };
+            let results = self.exprs.iter().map(evaluate).collect::<Result<Vec<_>>>()?;
+            Ok((part, results))
+        })?;
+        self.pending = (rows < available).then(|| chunk.slice(rows, available - rows));
+        let mut columns = Vec::with_capacity(results.len());
+        for ((column, errors), (_, text)) in results.into_iter().zip(&self.exprs) {
+            row_errors::record(cx, text, &part, &errors);
+            columns.push(column);
+        }
+        Ok(Step::Emit(part.with_columns(self.schema.clone(), columns)?))
     }
 
     fn supply(&mut self, rows: StateRows, _cx: &mut OpContext) -> Result<()> {

@@ -1,9 +1,10 @@
 //! Joins that can be ended in the middle: a single poll of one may go over billions of pairs.
 //!
 //! What a join gives goes through an operator that lets others run now and then, and its condition looks whether the statement was cancelled.
+//! The conditions of joins and filters are also evaluated in parts where their intermediate values are large.
 
 use crate::cancel::Cancel;
-use crate::failure::into_datafusion;
+use crate::failure::{from_datafusion, into_datafusion};
 use arrow::array::RecordBatch;
 use arrow::datatypes::{FieldRef, Schema};
 use datafusion::common::Result;
@@ -12,8 +13,11 @@ use datafusion::logical_expr::ColumnarValue;
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::coop::CooperativeExec;
+use datafusion::physical_plan::filter::{FilterExec, FilterExecBuilder};
 use datafusion::physical_plan::joins::utils::JoinFilter;
 use datafusion::physical_plan::joins::{CrossJoinExec, HashJoinExec, NestedLoopJoinExec, NestedLoopJoinExecBuilder, SortMergeJoinExec};
+use eddyline_expr::compiled::into_column;
+use eddyline_expr::memory;
 use eddyline_expr::walk::Walk;
 use std::fmt::{Display, Formatter};
 use std::hash::{Hash, Hasher};
@@ -22,10 +26,16 @@ use std::sync::Arc;
 /// See the module's documentation.
 pub fn interruptible(plan: Arc<dyn ExecutionPlan>, cancel: &Cancel) -> Result<Arc<dyn ExecutionPlan>> {
     let watched = |filter: &JoinFilter| {
-        let expr = Watched { inner: filter.expression().clone(), cancel: cancel.clone() };
+        let expr = Watched::new(filter.expression().clone(), cancel);
         JoinFilter::new(Arc::new(expr), filter.column_indices().to_vec(), filter.schema().clone())
     };
     let done = plan.map_up(|node| {
+        if let Some(filter) = node.downcast_ref::<FilterExec>() {
+            let predicate = Arc::new(Watched::new(filter.predicate().clone(), cancel));
+            return Ok(Transformed::yes(
+                Arc::new(FilterExecBuilder::from(filter).with_predicate(predicate).build()?) as Arc<dyn ExecutionPlan>
+            ));
+        }
         let node = if let Some(join) = node.downcast_ref::<NestedLoopJoinExec>()
             && let Some(filter) = join.filter()
         {
@@ -53,6 +63,13 @@ pub fn interruptible(plan: Arc<dyn ExecutionPlan>, cancel: &Cancel) -> Result<Ar
 struct Watched {
     inner: Arc<dyn PhysicalExpr>,
     cancel: Cancel,
+    has_side_effects: bool,
+}
+
+impl Watched {
+    fn new(inner: Arc<dyn PhysicalExpr>, cancel: &Cancel) -> Self {
+        Watched { has_side_effects: memory::has_side_effects(inner.as_ref()), inner, cancel: cancel.clone() }
+    }
 }
 
 impl PartialEq for Watched {
@@ -77,8 +94,11 @@ impl Display for Watched {
 
 impl PhysicalExpr for Watched {
     fn evaluate(&self, batch: &RecordBatch) -> Result<ColumnarValue> {
-        self.cancel.check().map_err(into_datafusion)?;
-        self.inner.evaluate(batch)
+        let evaluate = |part: &RecordBatch| {
+            self.cancel.check()?;
+            into_column(self.inner.evaluate(part).map_err(from_datafusion)?, part.num_rows())
+        };
+        memory::evaluate_in_parts(batch, self.has_side_effects, evaluate).map(ColumnarValue::Array).map_err(into_datafusion)
     }
 
     fn return_field(&self, schema: &Schema) -> Result<FieldRef> {
@@ -91,7 +111,7 @@ impl PhysicalExpr for Watched {
 
     fn with_new_children(self: Arc<Self>, mut children: Vec<Arc<dyn PhysicalExpr>>) -> Result<Arc<dyn PhysicalExpr>> {
         let inner = children.pop().unwrap_or_else(|| self.inner.clone());
-        Ok(Arc::new(Watched { inner, cancel: self.cancel.clone() }))
+        Ok(Arc::new(Watched::new(inner, &self.cancel)))
     }
 
     fn fmt_sql(&self, f: &mut Formatter<'_>) -> std::fmt::Result {

@@ -1,7 +1,7 @@
 //! Serving: SELECT over pinned snapshots, point reads, the rows of DML statements, and the system's tables.
 //!
 //! Reading order: [`engine`] (the handle), [`pin`] (which epoch of what is read), [`reader`] (rows of one relation at that epoch),
-//! [`key_range`] (which part of a table a predicate needs), [`provider`] and [`query`] (DataFusion over it), [`lookup`] (point reads
+//! [`key_range`] (which part of a table a predicate needs), [`provider`] and [`query`] (DataFusion over it), `physical` (our changes to its plans), [`lookup`] (point reads
 //! around DataFusion), [`write`](mod@write) (what writes compute and check), [`feed`] (what commits change, for who follows), [`replicas`] (graphs of vector indexes), [`cancel`], [`failure`], [`system`] (pg_catalog and friends).
 //! This crate knows no SQL text of the user, sends nothing to the actors and waits for no commit: `session` does.
 
@@ -15,6 +15,7 @@ pub mod key_range;
 pub mod lookup;
 pub mod numbers;
 mod past;
+mod physical;
 pub mod pin;
 mod profile;
 pub mod provider;

@@ -1,21 +1,32 @@
 //! What the operators of a query did: for EXPLAIN ANALYZE.
 
+use crate::physical::is_transparent;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::display::DisplayableExecutionPlan;
-use std::sync::{Arc, OnceLock};
+use parking_lot::Mutex;
+use std::sync::Arc;
 
 /// Keeps the plan of a query that runs, with the figures that its operators write.
 #[derive(Clone, Debug, Default)]
-pub struct Profile(Arc<OnceLock<Arc<dyn ExecutionPlan>>>);
+pub struct Profile(Arc<Mutex<Option<Arc<dyn ExecutionPlan>>>>);
 
 impl Profile {
     pub(crate) fn keep(&self, plan: &Arc<dyn ExecutionPlan>) {
-        self.0.get_or_init(|| plan.clone());
+        *self.0.lock() = Some(plan.clone());
     }
 
     /// One line for each operator; complete when all rows were read.
     pub fn lines(&self) -> Vec<String> {
-        let shown = |plan: &Arc<dyn ExecutionPlan>| DisplayableExecutionPlan::with_metrics(plan.as_ref()).indent(false).to_string();
-        self.0.get().map(shown).unwrap_or_default().lines().map(str::to_owned).collect()
+        let mut lines = Vec::new();
+        let mut open: Vec<_> = self.0.lock().iter().map(|plan| (plan.clone(), 0)).collect();
+        while let Some((node, mut depth)) = open.pop() {
+            if !is_transparent(node.as_ref()) {
+                let shown = DisplayableExecutionPlan::with_metrics(node.as_ref()).one_line().to_string();
+                lines.extend(shown.lines().map(|line| format!("{}{line}", "  ".repeat(depth))));
+                depth += 1;
+            }
+            open.extend(node.children().into_iter().rev().map(|input| (input.clone(), depth)));
+        }
+        lines
     }
 }

@@ -4,6 +4,7 @@ use crate::cancel::Cancel;
 use crate::failure::{from_datafusion, into_datafusion};
 use crate::interrupt::interruptible;
 use crate::past::Moments;
+use crate::physical::{self, BatchSizes};
 use crate::pin::ReadPoint;
 use crate::profile::Profile;
 use crate::provider::RelationTable;
@@ -77,7 +78,7 @@ const SIMPLE: [&str; 5] = ["simplify_expressions", "eliminate_filter", "push_dow
 /// The state with only some of its rules.
 fn with_rules(state: &SessionState, is_chosen: &dyn Fn(&str) -> bool) -> SessionState {
     let builder = SessionStateBuilder::new_from_existing(state.clone());
-    builder.with_optimizer_rules(rules::logical(is_chosen)).with_physical_optimizer_rules(rules::physical(is_chosen)).build()
+    builder.with_optimizer_rules(rules::logical(is_chosen)).with_physical_optimizer_rules(physical::optimizer_rules(is_chosen)).build()
 }
 
 /// The states that queries are planned with.
@@ -174,16 +175,20 @@ pub async fn run(states: &States, point: &ReadPoint, run: QueryRun<'_>) -> Resul
     let (cancel, profile) = (run.cancel.clone(), run.profile.cloned());
     let start = if is_deep(&plan) { spawn::deep_query } else { spawn::query };
     let task = start(async move {
-        let planning = async {
-            let plan = guard_plan(state.optimize(&plan)?)?;
+        let plan = match state.optimize(&plan).and_then(guard_plan) {
+            Ok(plan) => plan,
+            Err(e) => return drop(planned.send(Err(from_datafusion(e)))),
+        };
+        let sizes = BatchSizes::default();
+        let attempt = || async {
             let physical = state.query_planner().create_physical_plan(&plan, &state).await?;
-            let physical = interruptible(physical, &cancel)?;
-            if let Some(profile) = profile {
+            let physical = physical::finish(interruptible(physical, &cancel)?, &sizes)?;
+            if let Some(profile) = &profile {
                 profile.keep(&physical);
             }
             execute_stream(physical, state.task_ctx())
         };
-        let mut rows = match planning.await {
+        let mut rows = match attempt().await {
             Ok(rows) => rows,
             Err(e) => return drop(planned.send(Err(from_datafusion(e)))),
         };
@@ -191,11 +196,21 @@ pub async fn run(states: &States, point: &ReadPoint, run: QueryRun<'_>) -> Resul
         if planned.send(Ok(())).is_err() {
             return;
         }
-        while let Some(batch) = rows.next().await {
+        let mut next = rows.next().await;
+        while sizes.should_restart() {
+            drop(rows);
+            rows = match attempt().await {
+                Ok(rows) => rows,
+                Err(e) => return drop(sender.send(Err(from_datafusion(e))).await),
+            };
+            next = rows.next().await;
+        }
+        while let Some(batch) = next {
             let failed = batch.is_err();
             if sender.send(batch.map_err(from_datafusion)).await.is_err() || failed {
                 return;
             }
+            next = rows.next().await;
         }
     });
     let mut task = Computing(Some(task));

@@ -1,16 +1,19 @@
-//! Memory that clients make the server hold beside their queries: messages, bodies of requests, prepared statements, rows on their way in.
+//! Memory that clients make the server hold beside their queries: messages, bodies of requests, prepared statements, rows on their way in, notifications.
 //!
 //! There is one budget for all. A client may have as much as it leaves free for others, so the first one gets half of it at most, and however many are
 //! greedy, who asks for little gets it. All clients of a user together leave a third of what they have, so that other users find something, too.
 
 use eddyline_env::clock;
+use eddyline_expr::memory;
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::Notify;
+
+pub use eddyline_expr::memory::{install_meter, set_limit as set_process_limit};
 
 /// What every client may hold, whatever others do.
 const FREE: usize = 64 << 10;
@@ -169,20 +172,12 @@ impl Drop for Charge {
     }
 }
 
-/// Bytes that the calling thread has taken from the allocator and not given back, as far as is known.
-static METER: OnceLock<fn() -> i64> = OnceLock::new();
-
-/// Tells how memory is measured. Without it statements weigh as much as their texts.
-pub fn install_meter(meter: fn() -> i64) {
-    let _ = METER.set(meter);
-}
-
 /// Does something, and tells how many bytes of its result and of what it left elsewhere are still there.
+/// Without [`install_meter`] that is none, and statements weigh as much as their texts.
 pub(crate) fn measured<T>(work: impl FnOnce() -> T) -> (T, usize) {
-    let now = || METER.get().map_or(0, |meter| meter());
-    let before = now();
+    let before = memory::allocated();
     let done = work();
-    (done, usize::try_from(now() - before).unwrap_or(0))
+    (done, usize::try_from(memory::allocated() - before).unwrap_or(0))
 }
 
 #[cfg(test)]

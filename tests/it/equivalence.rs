@@ -142,8 +142,18 @@ async fn one_seed(place: &mut Place, stranger: Option<&Client>, seed: u64, trace
             compared += 1;
         }
     }
-    // Rules that only make a query faster change nothing.
     let (client, second) = place.clients();
+    // A sort above the query gives the order that it gives above the stored rows.
+    for view in &views {
+        let Some((shown, keys)) = generator.sort_keys(view) else { continue };
+        let sql = format!("SELECT {shown} FROM ({}) q ORDER BY {keys}", view.query);
+        let computed = rows(client, &sql).await;
+        let expected = rows(stranger.unwrap_or(client), &format!("SELECT {shown} FROM {} ORDER BY {keys}", view.name)).await;
+        if computed != expected {
+            return Err(format!("seed {seed}: {sql}\ngives {computed:?}\nnot {expected:?}"));
+        }
+    }
+    // Rules that only make a query faster change nothing.
     execute(second, "SET eddy_optimizer = off").await?;
     for view in &views {
         let (fast, plain) = (digits_alike(rows(client, &view.query).await), digits_alike(rows(second, &view.query).await));

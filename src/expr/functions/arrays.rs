@@ -3,6 +3,7 @@
 use super::kernel::Call;
 use super::types::Type;
 use super::{Overload, Returns};
+use crate::memory;
 use crate::ordering::comparable;
 use arrow::array::{
     Array, ArrayRef, AsArray, BooleanArray, DynComparator, Int32Array, ListArray, StringArray, StructArray, make_comparator,
@@ -36,15 +37,28 @@ pub(super) struct Lists {
     picked: Vec<(usize, usize)>,
     ends: Vec<usize>,
     valid: Vec<bool>,
+    /// The size of the picked elements.
+    bytes: usize,
+    /// They do not fit in memory, so no more are picked.
+    is_too_large: bool,
 }
 
 impl Lists {
     pub(super) fn new(sources: Vec<ArrayRef>) -> Self {
-        Lists { sources, picked: Vec::new(), ends: Vec::new(), valid: Vec::new() }
+        Lists { sources, picked: Vec::new(), ends: Vec::new(), valid: Vec::new(), bytes: 0, is_too_large: false }
     }
 
     pub(super) fn take(&mut self, source: usize, elements: Range<usize>) {
-        self.picked.extend(elements.map(|at| (source, at)));
+        if self.has_room(elements.len(), memory::value_bytes(&self.sources[source], elements.clone())) {
+            self.picked.extend(elements.map(|at| (source, at)));
+        }
+    }
+
+    /// Counts elements that are about to be picked.
+    fn has_room(&mut self, count: usize, bytes: usize) -> bool {
+        self.bytes = self.bytes.saturating_add(bytes);
+        self.is_too_large |= memory::reserve(self.bytes.saturating_add(count * size_of::<(usize, usize)>())).is_err();
+        !self.is_too_large
     }
 
     pub(super) fn end(&mut self, is_valid: bool) {
@@ -53,6 +67,9 @@ impl Lists {
     }
 
     pub(super) fn finish(self) -> Result<ArrayRef> {
+        if self.is_too_large {
+            return Err(memory::exceeded());
+        }
         let sources: Vec<&dyn Array> = self.sources.iter().map(AsRef::as_ref).collect();
         let values = if self.picked.is_empty() { new_empty_array(sources[0].data_type()) } else { interleave(&sources, &self.picked)? };
         let starts = std::iter::once(0).chain(self.ends.iter().copied());
@@ -184,7 +201,9 @@ fn trim(call: &Call<'_>) -> Result<ArrayRef> {
 }
 
 fn fill(call: &Call<'_>) -> Result<ArrayRef> {
-    let mut out = Lists::new(vec![call.args[0].clone()]);
+    let mut picked: Vec<u32> = Vec::new();
+    let mut counts = Vec::with_capacity(call.rows);
+    let mut bytes = 0;
     let lengths = elements(call, 1);
     for row in 0..call.rows {
         let dimensions = range(call, 1, row)
@@ -197,10 +216,13 @@ fn fill(call: &Call<'_>) -> Result<ArrayRef> {
             return Err(Error::user(SqlState::LIMIT_EXCEEDED, "array size exceeds the maximum allowed"));
         }
         let at = call.at(0, row);
-        out.picked.extend(std::iter::repeat_n((0, at), count as usize));
-        out.end(true);
+        let count = count as usize;
+        bytes += count * memory::value_bytes(&call.args[0], at..at + 1);
+        memory::reserve(bytes + count * size_of::<u32>())?;
+        picked.resize(picked.len() + count, at as u32);
+        counts.push(Some(count));
     }
-    out.finish()
+    super::containers::lists(arrow::compute::take(&call.args[0], &arrow::array::UInt32Array::from(picked), None)?, &counts)
 }
 
 /// Whether all (or any) elements of one list are in the other.
@@ -226,6 +248,9 @@ fn numbered(call: &Call<'_>) -> Result<ArrayRef> {
     let offsets = OffsetBuffer::from_lengths((0..lists.len()).map(|row| lists.value_length(row) as usize));
     let field = Arc::new(Field::new_list_field(entries.data_type().clone(), true));
     let all: ArrayRef = Arc::new(ListArray::try_new(field, offsets, Arc::new(entries), lists.nulls().cloned())?);
+    if all.len() < call.rows {
+        memory::reserve_copies(&all, call.rows)?;
+    }
     let rows = arrow::array::UInt32Array::from_iter_values((0..call.rows).map(|row| call.at(0, row) as u32));
     Ok(arrow::compute::take(&all, &rows, None)?)
 }

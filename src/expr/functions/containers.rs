@@ -7,8 +7,8 @@ use super::kernel::Call;
 use super::types::Type;
 use super::{Overload, Returns};
 use crate::assignment::assign;
-use crate::ordering;
 use crate::pg_types::TIMESTAMP;
+use crate::{memory, ordering};
 use arrow::array::{
     Array, ArrayRef, AsArray, BooleanArray, ListArray, StructArray, TimestampMicrosecondArray, UInt32Array, new_null_array,
 };
@@ -32,7 +32,11 @@ pub(super) fn too_large() -> Error {
 /// An argument with one value per row.
 pub(super) fn column(call: &Call<'_>, argument: usize) -> Result<ArrayRef> {
     let array = &call.args[argument];
-    Ok(if array.len() == call.rows { array.clone() } else { take(array, &UInt32Array::from(vec![0; call.rows]), None)? })
+    if array.len() == call.rows {
+        return Ok(array.clone());
+    }
+    memory::reserve_copies(array, call.rows)?;
+    Ok(take(array, &UInt32Array::from(vec![0; call.rows]), None)?)
 }
 
 /// Cuts values into arrays; a missing length is NULL.
@@ -56,7 +60,16 @@ fn element(call: &Call<'_>) -> Result<ArrayRef> {
         let index = usize::try_from(number(call, 1, row)).ok().filter(|_| !call.is_null(1, row))?;
         range(call, 0, row)?.nth(index.checked_sub(1)?).map(|at| at as u32)
     };
-    Ok(take(&elements(call, 0), &(0..call.rows).map(position).collect::<UInt32Array>(), None)?)
+    elements_at(call, &(0..call.rows).map(position).collect())
+}
+
+/// Elements of the first argument. Those of a constant array may be repeated in every row.
+fn elements_at(call: &Call<'_>, positions: &UInt32Array) -> Result<ArrayRef> {
+    let values = elements(call, 0);
+    if call.args[0].len() < call.rows {
+        memory::reserve(positions.iter().flatten().map(|at| memory::value_bytes(&values, at as usize..at as usize + 1)).sum())?;
+    }
+    Ok(take(&values, positions, None)?)
 }
 
 /// The arguments are the array, then two bounds per dimension.
@@ -69,8 +82,9 @@ fn slice(call: &Call<'_>) -> Result<ArrayRef> {
         lengths.push(part.as_ref().map(ExactSizeIterator::len));
         picked.extend(part.into_iter().flatten().map(|at| at as u32));
         owners.resize(picked.len(), row as u32);
+        memory::check()?;
     }
-    let mut values = take(&elements(call, 0), &UInt32Array::from(picked), None)?;
+    let mut values = elements_at(call, &UInt32Array::from(picked))?;
     if call.args.len() > 4 && matches!(values.data_type(), DataType::List(_)) {
         let (owners, mut args) = (UInt32Array::from(owners), vec![values]);
         for bound in 3..call.args.len() {

@@ -112,6 +112,7 @@ fn padded(json: Json<'_>, path: &ArrayRef) -> Result<Vec<u8>> {
     if index > super::containers::MAX_ELEMENTS {
         return Err(super::containers::too_large());
     }
+    crate::memory::reserve(index * size_of::<u64>())?;
     let mut array = ArrayBuilder::default();
     json.elements().chain(std::iter::repeat(json::NULL)).take(index).for_each(|element| array.push(element));
     array.finish()
@@ -318,6 +319,7 @@ fn each_row(call: &Call<'_>, value: impl Fn(&[JsonColumn<'_>], usize, &mut Vec<u
     let mut out = LargeBinaryBuilder::with_capacity(call.rows, call.rows * 16);
     let mut bytes = Vec::new();
     for row in 0..call.rows {
+        crate::memory::check()?;
         bytes.clear();
         value(&columns, row, &mut bytes)?;
         out.append_value(&bytes);
@@ -359,6 +361,7 @@ fn object_of_lists(call: &Call<'_>) -> Result<ArrayRef> {
     let (keys, values) = (call.args[0].as_list::<i32>(), call.args[1].as_list::<i32>());
     let mut out = Jsonb::builder(call.rows);
     for row in 0..call.rows {
+        crate::memory::check()?;
         if call.is_null(0, row) || call.is_null(1, row) {
             Jsonb::null(&mut out);
             continue;
@@ -382,6 +385,7 @@ fn to_jsonb(call: &Call<'_>) -> Result<ArrayRef> {
     let column = JsonColumn::new(call.args[0].as_ref());
     let mut out = Jsonb::builder(call.rows);
     for row in 0..call.rows {
+        crate::memory::check()?;
         let value = (!call.is_null(0, row)).then(|| {
             let mut bytes = Vec::new();
             column.write(call.at(0, row), &mut bytes).map(|()| bytes)

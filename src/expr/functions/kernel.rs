@@ -35,6 +35,8 @@ impl Call<'_> {
 pub trait Kind {
     /// In signatures.
     const TYPE: Type;
+    /// Whether a value can have any size.
+    const IS_VARIABLE: bool = false;
     /// A value.
     type Item<'a>;
     /// A column that values are read from.
@@ -142,6 +144,7 @@ macro_rules! variable {
 
             impl Kind for $kind {
                 const TYPE: Type = Type::$kind;
+                const IS_VARIABLE: bool = true;
                 type Item<'a> = $item;
                 type Column<'a> = &'a $array;
                 type Builder = $builder;
@@ -275,6 +278,7 @@ macro_rules! lists {
 
             impl Kind for $kind {
                 const TYPE: Type = Type::List(&Type::$element);
+                const IS_VARIABLE: bool = true;
                 type Item<'a> = ArrayRef;
                 type Column<'a> = &'a ListArray;
                 type Builder = ListBuilder<<$element as Kind>::Builder>;
@@ -348,6 +352,9 @@ macro_rules! functions {
                         $(let $arg = <$kind as Kind>::get(&$arg.0, if $arg.2 { 0 } else { _row });)*
                         let body = || -> eddyline_types::Result<_> { Ok($body) };
                         Emit::<$out>::emit(body(), &mut out)?;
+                        if <$out as Kind>::IS_VARIABLE {
+                            $crate::memory::check()?;
+                        }
                     }
                     Ok(<$out as Kind>::finish(out))
                 },

@@ -17,6 +17,7 @@ use std::sync::Arc;
 fn build(call: &Call<'_>) -> Result<ArrayRef> {
     let (mut keys, mut values, mut lengths) = (Vec::new(), Vec::new(), Vec::new());
     for row in 0..call.rows {
+        crate::memory::check()?;
         let both = range(call, 1, row).zip(range(call, 2, row));
         lengths.push(both.as_ref().map(|(keys, _)| keys.len()));
         let (own_keys, own_values) = both.unwrap_or_default();

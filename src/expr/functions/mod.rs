@@ -33,10 +33,11 @@ mod vectors;
 
 pub use jsonpath::check as check_path;
 pub(crate) use numerics::{exp, ln};
+pub use series::{SERIES, SeriesRows};
 pub use vectors::EMBEDDING;
 
 use crate::assignment::assign;
-use crate::pg_types;
+use crate::{memory, pg_types};
 use arrow::array::{Array, ArrayRef, new_null_array};
 use arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion::common::Result as DfResult;
@@ -146,6 +147,11 @@ pub fn find(name: &str) -> Option<Arc<ScalarUDF>> {
     BY_NAME.get(name).cloned()
 }
 
+/// Whether a function is one of the registry.
+pub fn is_registered(function: &ScalarUDF) -> bool {
+    function.inner().downcast_ref::<Function>().is_some()
+}
+
 /// Resolves a call; `None`: the function is not in this registry. An argument of type `Null` is an untyped literal or parameter.
 pub fn resolve_call<'f>(function: &'f ScalarUDF, args: &[DataType]) -> Option<Result<Choice<'f>>> {
     let function = function.inner().downcast_ref::<Function>()?;
@@ -154,10 +160,9 @@ pub fn resolve_call<'f>(function: &'f ScalarUDF, args: &[DataType]) -> Option<Re
 
 /// Applies a function of the registry to columns.
 pub fn evaluate(name: &str, args: Vec<ArrayRef>) -> Result<ArrayRef> {
-    let function = BY_NAME.get(name).and_then(|function| function.inner().downcast_ref::<Function>());
     let rows = args.first().map_or(0, |first| first.len());
     let args: Vec<ColumnarValue> = args.into_iter().map(ColumnarValue::Array).collect();
-    function.ok_or_else(|| resolve::unknown(name, &[]))?.call(&args, rows)
+    Function::named(name)?.call(&args, rows)
 }
 
 /// One name, with all its signatures.
@@ -249,7 +254,12 @@ impl ScalarUDFImpl for Function {
 }
 
 impl Function {
-    fn call(&self, args: &[ColumnarValue], rows: usize) -> Result<ArrayRef> {
+    fn named(name: &str) -> Result<&'static Function> {
+        BY_NAME.get(name).and_then(|function| function.inner().downcast_ref::<Function>()).ok_or_else(|| resolve::unknown(name, &[]))
+    }
+
+    /// The signature that a call means, and the arguments in its types. A constant has one row.
+    fn arguments(&self, args: &[ColumnarValue]) -> Result<(Choice<'_>, Vec<ArrayRef>)> {
         let types: Vec<DataType> = args.iter().map(ColumnarValue::data_type).collect();
         let choice = self.choose(&types)?;
         let arrays = args.iter().zip(&choice.args).map(|(value, to)| {
@@ -259,8 +269,15 @@ impl Function {
             };
             if array.data_type().is_null() { Ok(new_null_array(to, array.len())) } else { assign(&array, to) }
         });
-        let call = Call { args: arrays.collect::<Result<_>>()?, rows, result: &choice.result };
-        let array = (choice.overload.kernel)(&call)?;
+        let arrays = arrays.collect::<Result<_>>()?;
+        Ok((choice, arrays))
+    }
+
+    fn call(&self, args: &[ColumnarValue], rows: usize) -> Result<ArrayRef> {
+        let (choice, args) = self.arguments(args)?;
+        let call = Call { args, rows, result: &choice.result };
+        let array = memory::within(memory::allowance(rows), || (choice.overload.kernel)(&call))?;
+        memory::check()?;
         debug_assert_eq!(array.len(), rows, "{}", self.name);
         if array.data_type() == &choice.result { Ok(array) } else { crate::assignment::strict(&array, &choice.result) }
     }

@@ -278,9 +278,7 @@ fn replace_from(text: &str, pattern: &str, new: &str, start: i32, number: i32, f
         out.push_str(&text[last..whole.start()]);
         expand(&found, new, &mut out);
         last = whole.end();
-        if out.len() > 1 << 30 {
-            return Err(super::text::too_long());
-        }
+        super::text::reserve_text(out.len())?;
         if number > 0 {
             break;
         }
@@ -459,6 +457,7 @@ fn matches(call: &Call<'_>) -> Result<ArrayRef> {
     let column = |i: usize| call.args[i].as_string::<i32>();
     let mut out = ListBuilder::new(ListBuilder::new(StringBuilder::new()));
     for row in 0..call.rows {
+        crate::memory::check()?;
         if (0..call.args.len()).any(|i| call.is_null(i, row)) {
             out.append_null();
             continue;

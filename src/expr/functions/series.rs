@@ -1,66 +1,177 @@
-//! The rows of `generate_series`, as one array per call.
+//! The rows of `generate_series`: in parts of any size, or as one array per call.
 
 use super::containers::{MAX_ELEMENTS, lists, too_large};
 use super::dates::add_in;
 use super::kernel::Call;
 use super::types::Type;
-use super::{Overload, Returns};
+use super::{Function, Overload, Returns};
+use crate::memory;
 use crate::operators::time::span;
-use arrow::array::{ArrayRef, ArrowNativeTypeOp, ArrowPrimitiveType, AsArray, PrimitiveArray};
-use arrow::datatypes::{Decimal256Type, Int32Type, Int64Type, IntervalMonthDayNanoType, TimestampMicrosecondType};
+use arrow::array::{Array, ArrayRef, ArrowNativeTypeOp, ArrowPrimitiveType, AsArray, PrimitiveArray};
+use arrow::datatypes::{DataType, Decimal256Type, Int32Type, Int64Type, IntervalMonthDayNanoType, TimestampMicrosecondType};
+use datafusion::logical_expr::ColumnarValue;
 use eddyline_types::time_zone::Zone;
 use eddyline_types::{Error, Result, SqlState};
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-fn series<T: ArrowPrimitiveType, S: ArrowPrimitiveType>(
-    call: &Call<'_>,
-    sign: impl Fn(S::Native) -> Ordering,
-    advance: impl Fn(T::Native, S::Native) -> Option<T::Native>,
-) -> Result<ArrayRef> {
-    let (mut values, mut lengths) = (Vec::new(), Vec::new());
-    for row in 0..call.rows {
-        if (0..3).any(|argument| call.is_null(argument, row)) {
-            lengths.push(None);
-            continue;
-        }
-        let bound = |argument: usize| call.args[argument].as_primitive::<T>().value(call.at(argument, row));
-        let step = call.args[2].as_primitive::<S>().value(call.at(2, row));
-        let (stop, direction, before) = (bound(1), sign(step), values.len());
+/// The function that returns a series as an array.
+pub const SERIES: &str = "eddy_generate_series";
+
+/// Values of an array between two checks of the memory.
+const STEP: usize = 1 << 16;
+
+/// The series of all rows of a call, as far as they were not read yet.
+struct Cursor<T: ArrowPrimitiveType, S: ArrowPrimitiveType, A> {
+    start: PrimitiveArray<T>,
+    stop: PrimitiveArray<T>,
+    step: PrimitiveArray<S>,
+    rows: usize,
+    sign: fn(S::Native) -> Ordering,
+    advance: A,
+    row: usize,
+    /// Where the series of `row` goes on, if it has begun.
+    resume: Option<T::Native>,
+}
+
+/// The value of an argument, which may be one for all rows.
+fn argument<T: ArrowPrimitiveType>(values: &PrimitiveArray<T>, row: usize) -> Option<T::Native> {
+    let at = if values.len() == 1 { 0 } else { row };
+    values.is_valid(at).then(|| values.value(at))
+}
+
+impl<T: ArrowPrimitiveType, S: ArrowPrimitiveType, A: Fn(T::Native, S::Native) -> Option<T::Native>> Cursor<T, S, A> {
+    fn new(args: &[ArrayRef], rows: usize, sign: fn(S::Native) -> Ordering, advance: A) -> Self {
+        let bound = |at: usize| args[at].as_primitive::<T>().clone();
+        Cursor { start: bound(0), stop: bound(1), step: args[2].as_primitive().clone(), rows, sign, advance, row: 0, resume: None }
+    }
+
+    /// Appends values of the current row until its series ends or there are `most`. Returns whether the row has a series, and not NULL.
+    fn fill(&mut self, values: &mut Vec<T::Native>, most: usize) -> Result<bool> {
+        let bounds = argument(&self.start, self.row).zip(argument(&self.stop, self.row));
+        let Some(((start, stop), step)) = bounds.zip(argument(&self.step, self.row)) else {
+            self.row += 1;
+            return Ok(false);
+        };
+        let direction = (self.sign)(step);
         if direction.is_eq() {
             return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, "step size cannot equal zero"));
         }
-        let all = std::iter::successors(Some(bound(0)), |value| advance(*value, step)).take_while(|value| value.compare(stop) != direction);
-        values.extend(all.take(MAX_ELEMENTS + 1 - before));
-        if values.len() > MAX_ELEMENTS {
-            return Err(too_large());
+        let mut next = self.resume.take().or(Some(start));
+        while let Some(value) = next.filter(|value| value.compare(stop) != direction) {
+            if values.len() >= most {
+                self.resume = Some(value);
+                return Ok(true);
+            }
+            values.push(value);
+            next = (self.advance)(value, step);
         }
-        lengths.push(Some(values.len() - before));
+        self.row += 1;
+        Ok(true)
     }
-    lists(Arc::new(PrimitiveArray::<T>::new(values.into(), None).with_data_type(call.args[0].data_type().clone())), &lengths)
+
+    /// Whether more than so many values are left. It reads them.
+    fn has_more_than(&mut self, most: usize) -> Result<bool> {
+        let mut values = Vec::new();
+        let mut count = 0;
+        while self.row < self.rows && count <= most {
+            values.clear();
+            self.fill(&mut values, STEP)?;
+            count += values.len();
+        }
+        Ok(count > most)
+    }
+
+    fn finish(&self, values: Vec<T::Native>) -> ArrayRef {
+        Arc::new(PrimitiveArray::<T>::new(values.into(), None).with_data_type(self.start.data_type().clone()))
+    }
 }
 
-fn numbers<T: ArrowPrimitiveType>(call: &Call<'_>) -> Result<ArrayRef> {
-    series::<T, T>(call, |step| step.compare(T::Native::ZERO), |value, step| value.add_checked(step).ok())
+/// The values of `generate_series` for the rows of a batch.
+pub trait SeriesRows: Send {
+    /// At most `most` further values, and the input row of each. None are left when there are none.
+    fn next_part(&mut self, most: usize) -> Result<(Vec<u32>, ArrayRef)>;
+
+    /// One array for each row.
+    fn arrays(&mut self) -> Result<ArrayRef>;
 }
 
-fn timestamps(call: &Call<'_>) -> Result<ArrayRef> {
-    let zone = call.args.get(3).and_then(|zone| zone.as_string::<i32>().iter().next()?).map_or(Ok(Zone::UTC), Zone::named)?;
-    series::<TimestampMicrosecondType, IntervalMonthDayNanoType>(call, |step| span(step).cmp(&0), |at, step| add_in(zone, at, step).ok())
+impl<T: ArrowPrimitiveType, S: ArrowPrimitiveType, A: Fn(T::Native, S::Native) -> Option<T::Native> + Send> SeriesRows for Cursor<T, S, A> {
+    fn next_part(&mut self, most: usize) -> Result<(Vec<u32>, ArrayRef)> {
+        let mut owners = Vec::new();
+        let mut values = Vec::new();
+        while self.row < self.rows && values.len() < most {
+            let row = self.row as u32;
+            self.fill(&mut values, most)?;
+            owners.resize(values.len(), row);
+        }
+        Ok((owners, self.finish(values)))
+    }
+
+    fn arrays(&mut self) -> Result<ArrayRef> {
+        let mut values = Vec::new();
+        let mut lengths = Vec::with_capacity(self.rows);
+        let mut before = 0;
+        while self.row < self.rows {
+            let most = values.len() + STEP;
+            let is_valid = self.fill(&mut values, most)?;
+            if values.len() > MAX_ELEMENTS {
+                return Err(too_large());
+            }
+            if let Err(error) = memory::check() {
+                // A series beyond the fixed limit is an error of its row, however much memory there is.
+                return Err(if self.rows == 1 && self.has_more_than(MAX_ELEMENTS - values.len())? { too_large() } else { error });
+            }
+            if self.resume.is_none() {
+                lengths.push(is_valid.then_some(values.len() - before));
+                before = values.len();
+            }
+        }
+        lists(self.finish(values), &lengths)
+    }
+}
+
+impl dyn SeriesRows {
+    /// For the arguments of a call of [`SERIES`] over `rows` rows.
+    pub fn of(args: &[ColumnarValue], rows: usize) -> Result<Box<dyn SeriesRows>> {
+        cursor(&Function::named(SERIES)?.arguments(args)?.1, rows)
+    }
+}
+
+fn numbers<T: ArrowPrimitiveType>(args: &[ArrayRef], rows: usize) -> Box<dyn SeriesRows> {
+    let advance = |value: T::Native, step: T::Native| value.add_checked(step).ok();
+    Box::new(Cursor::<T, T, _>::new(args, rows, |step| step.compare(T::Native::ZERO), advance))
+}
+
+fn cursor(args: &[ArrayRef], rows: usize) -> Result<Box<dyn SeriesRows>> {
+    Ok(match args[0].data_type() {
+        DataType::Int32 => numbers::<Int32Type>(args, rows),
+        DataType::Int64 => numbers::<Int64Type>(args, rows),
+        DataType::Decimal256(..) => numbers::<Decimal256Type>(args, rows),
+        _ => {
+            let zone = args.get(3).and_then(|zone| zone.as_string::<i32>().iter().next()?).map_or(Ok(Zone::UTC), Zone::named)?;
+            let advance = move |at, step| add_in(zone, at, step).ok();
+            Box::new(Cursor::<TimestampMicrosecondType, IntervalMonthDayNanoType, _>::new(args, rows, |step| span(step).cmp(&0), advance))
+        }
+    })
+}
+
+fn series(call: &Call<'_>) -> Result<ArrayRef> {
+    cursor(&call.args, call.rows)?.arrays()
 }
 
 pub(super) fn all() -> Vec<Overload> {
     use Type::{Int4, Int8, Interval, Numeric, Text, Timestamp, Timestamptz};
-    let new = |args: &'static [Type], kernel| {
+    let new = |args: &'static [Type]| {
         let returns = Returns::Type(Type::List(&args[0]));
-        Overload { name: "eddy_generate_series", args, variadic: false, returns, kernel }
+        Overload { name: SERIES, args, variadic: false, returns, kernel: series }
     };
     vec![
-        new(&[Int4, Int4, Int4], numbers::<Int32Type>),
-        new(&[Int8, Int8, Int8], numbers::<Int64Type>),
-        new(&[Numeric, Numeric, Numeric], numbers::<Decimal256Type>),
-        new(&[Timestamp, Timestamp, Interval], timestamps),
-        new(&[Timestamptz, Timestamptz, Interval], timestamps),
-        new(&[Timestamptz, Timestamptz, Interval, Text], timestamps),
+        new(&[Int4, Int4, Int4]),
+        new(&[Int8, Int8, Int8]),
+        new(&[Numeric, Numeric, Numeric]),
+        new(&[Timestamp, Timestamp, Interval]),
+        new(&[Timestamptz, Timestamptz, Interval]),
+        new(&[Timestamptz, Timestamptz, Interval, Text]),
     ]
 }

@@ -2,6 +2,7 @@
 
 use super::Overload;
 use super::kernel::{Bool, Int4, Int8, Text, TextList, functions};
+use crate::memory;
 use arrow::array::{Array, ArrayRef, AsArray};
 pub use eddyline_types::identifier::quote_ident;
 use eddyline_types::{Error, Result, SqlState};
@@ -15,6 +16,11 @@ const MAX_BYTES: usize = 1 << 30;
 
 pub(super) fn too_long() -> Error {
     Error::user(SqlState::LIMIT_EXCEEDED, "requested length too large")
+}
+
+/// Checks that a text of so many bytes may be built, and then copied into its column.
+pub(super) fn reserve_text(bytes: usize) -> Result<()> {
+    if bytes > MAX_BYTES { Err(too_long()) } else { memory::reserve(2 * bytes) }
 }
 
 pub(super) fn negative_length() -> Error {
@@ -75,7 +81,11 @@ fn filling(fill: &str, count: usize) -> Result<String> {
     if count.saturating_mul(4) > MAX_BYTES {
         return Err(too_long());
     }
-    Ok(fill.chars().cycle().take(count).collect())
+    let characters = length(fill);
+    reserve_text(count.div_ceil(characters) * fill.len())?;
+    let mut filling = fill.repeat(count / characters);
+    filling.push_str(&fill[..byte_at(fill, count % characters)]);
+    Ok(filling)
 }
 
 fn pad(text: &str, wanted: i32, fill: &str, on_the_left: bool) -> Result<String> {
@@ -89,7 +99,19 @@ fn pad(text: &str, wanted: i32, fill: &str, on_the_left: bool) -> Result<String>
 
 fn repeat(text: &str, count: i32) -> Result<String> {
     let count = count.max(0) as usize;
-    if text.len().saturating_mul(count) > MAX_BYTES { Err(too_long()) } else { Ok(text.repeat(count)) }
+    reserve_text(text.len().saturating_mul(count)).map(|()| text.repeat(count))
+}
+
+fn replace<'a>(text: &'a str, from: &str, to: &str) -> Result<Cow<'a, str>> {
+    /// Results that cannot be larger are not measured first.
+    const SMALL: usize = 1 << 16;
+    if from.is_empty() {
+        return Ok(Cow::Borrowed(text));
+    }
+    if to.len() > from.len() && text.len().saturating_mul(to.len()) > SMALL {
+        reserve_text(text.len() + text.matches(from).count().saturating_mul(to.len() - from.len()))?;
+    }
+    Ok(Cow::Owned(text.replace(from, to)))
 }
 
 fn split_part<'a>(text: &'a str, at: &str, number: i32) -> Result<&'a str> {
@@ -255,7 +277,7 @@ pub(super) fn all() -> Vec<Overload> {
         "rtrim"(text: Text, characters: Text) -> Text { text.trim_end_matches(is_in(characters)) }
         "repeat"(text: Text, count: Int4) -> Text { repeat(text, count) }
         "replace"(text: Text, from: Text, to: Text) -> Text {
-            if from.is_empty() { Cow::Borrowed(text) } else { Cow::Owned(text.replace(from, to)) }
+            replace(text, from, to)
         }
         "translate"(text: Text, from: Text, to: Text) -> Text { translate(text, from, to) }
         "split_part"(text: Text, at: Text, number: Int4) -> Text { split_part(text, at, number) }
@@ -298,6 +320,7 @@ fn to_arrays(call: &super::kernel::Call<'_>) -> Result<ArrayRef> {
     let text = |i: usize, row: usize| column(i).map(|c| (c, call.at(i, row))).filter(|(c, at)| c.is_valid(*at)).map(|(c, at)| c.value(at));
     let mut out = TextList::builder(call.rows);
     for row in 0..call.rows {
+        memory::check()?;
         let parts = text(0, row).map(|t| string_to_array(t, text(1, row), text(2, row)));
         Emit::<TextList>::emit(parts, &mut out)?;
     }

@@ -46,6 +46,7 @@ fn texts(call: &Call<'_>, value: impl Fn(&Texts<'_>, usize) -> Result<Option<Str
     let texts = Texts::new(call);
     let mut out = StringBuilder::with_capacity(call.rows, call.rows * 16);
     for row in 0..call.rows {
+        crate::memory::check()?;
         out.append_option(value(&texts, row)?);
     }
     Ok(Arc::new(out.finish()))
@@ -142,6 +143,7 @@ fn format(template: &str, t: &Texts<'_>, row: usize) -> Result<String> {
         if width > 1 << 28 {
             return Err(super::text::too_long());
         }
+        super::text::reserve_text(out.len() + width.max(value.len()))?;
         let padding = " ".repeat(width.saturating_sub(value.chars().count()));
         out.push_str(&if on_the_left { value + &padding } else { padding + &value });
     }

@@ -17,6 +17,7 @@ struct Vector;
 
 impl Kind for Vector {
     const TYPE: Type = Type::Vector;
+    const IS_VARIABLE: bool = true;
     type Item<'a> = &'a [f32];
     type Column<'a> = Vectors<'a>;
     type Builder = VectorBuilder;

@@ -274,6 +274,9 @@ impl HashJoin {
         let outer = self.sides.iter().any(|s| s.matched.is_some());
         let (limit, rows) = if outer { (OUTER_PAIRS, OUTER_PAIRS) } else { (PAIRS, usize::MAX / 2) };
         let first = pending.cursor.row;
+        // A wide row is copied into each of its pairs.
+        let pair_bytes: usize = self.sides.iter().map(|side| side.rows.memory_bytes() / side.rows.capacity().max(1)).sum();
+        let limit = limit.min(eddyline_expr::memory::batch_bytes() / pair_bytes.max(1)).max(1);
         self.pairs.collect(&mut pending.cursor, &pending.slots, &self.keys, &self.sides[other], limit, rows);
         if self.pairs.own.is_empty() && self.sides[port].matched.is_none() {
             return Ok(None);

@@ -120,6 +120,8 @@ impl Operator for Keyed {
     }
 
     fn memory_bytes(&self) -> usize {
-        self.epoch.iter().map(Chunk::size_bytes).sum()
+        /// What sorting the epoch adds for each row, at least.
+        const SORT_BYTES: usize = 32;
+        self.epoch.iter().map(Chunk::size_bytes).sum::<usize>() + self.epoch_rows * SORT_BYTES
     }
 }

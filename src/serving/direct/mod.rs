@@ -14,6 +14,7 @@ use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, BooleanArray, RecordBa
 use arrow::compute::{FilterBuilder, SortColumn, cast, concat, lexsort_to_indices, take, take_arrays};
 use arrow::datatypes::{DataType, Int64Type, SchemaRef};
 use eddyline_expr::direct::{DirectRead, Formula, KeyJoin, KeyValues};
+use eddyline_expr::memory;
 use eddyline_types::key::prefix_range;
 use eddyline_types::{Error, ErrorKind, Result};
 use futures::TryStreamExt;
@@ -57,6 +58,11 @@ impl Joined {
     }
 
     fn picked(&self, rows: &UInt32Array) -> Step<Self> {
+        // A join repeats rows, which were counted once when they were read.
+        let bytes = |row: usize| self.columns.iter().map(|column| memory::value_bytes(column, row..row + 1)).sum::<usize>();
+        if rows.len() > self.rows && rows.values().iter().map(|row| bytes(*row as usize)).sum::<usize>() > MAX_BYTES {
+            return Err(Stop::ForEngine);
+        }
         Ok(Joined { columns: take_arrays(&self.columns, rows, None)?, rows: rows.len() })
     }
 
@@ -109,6 +115,12 @@ fn as_key(values: ArrayRef, of: &DataType) -> Step<ArrayRef> {
 impl DirectRun<'_> {
     fn value(&self, formula: &Formula) -> Step<ArrayRef> {
         Ok(formula.evaluate(&[], 1, self.parameters)?)
+    }
+
+    /// The values of formulas for some rows. Large ones are left to the engine, which streams them.
+    fn values<'f>(&self, formulas: impl IntoIterator<Item = &'f Formula>, columns: &[ArrayRef], rows: usize) -> Step<Vec<ArrayRef>> {
+        let evaluate = |formula: &Formula| formula.evaluate(columns, rows, self.parameters);
+        Ok(memory::within(MAX_BYTES, || formulas.into_iter().map(evaluate).collect::<Result<_>>())?)
     }
 
     /// OFFSET or LIMIT.
@@ -189,7 +201,7 @@ impl DirectRun<'_> {
     /// One condition after the other, each for the rows that are left.
     fn filtered(&self, mut rows: Joined, conditions: &[Formula]) -> Step<Joined> {
         for condition in conditions {
-            let holds = condition.evaluate(&rows.columns, rows.rows, self.parameters)?;
+            let holds = self.values([condition], &rows.columns, rows.rows)?.remove(0);
             let holds: &BooleanArray = holds.as_boolean_opt().ok_or(Stop::ForEngine)?;
             if holds.true_count() < rows.rows {
                 let kept = FilterBuilder::new(holds).build();
@@ -202,7 +214,7 @@ impl DirectRun<'_> {
 
     /// Keeps the order of the left rows.
     async fn join(&mut self, left: Joined, join: &KeyJoin) -> Step<Joined> {
-        let key = join.key.iter().map(|formula| formula.evaluate(&left.columns, left.rows, self.parameters)).collect::<Result<_>>()?;
+        let key = self.values(&join.key, &left.columns, left.rows)?;
         let (owners, right) = self.find(&join.read, key, left.rows, false).await?;
         let is_one_each = owners.iter().copied().eq(0..left.rows as u32);
         let owners = UInt32Array::from(owners);
@@ -255,16 +267,15 @@ impl DirectRun<'_> {
             return Ok(RecordBatch::new_empty(output.clone()));
         }
         if !plan.sort.is_empty() && rows.rows > 1 {
-            let key = |(formula, options): &(Formula, _)| {
-                Ok(SortColumn { values: formula.evaluate(&rows.columns, rows.rows, self.parameters)?, options: Some(*options) })
-            };
-            rows = rows.picked(&lexsort_to_indices(&plan.sort.iter().map(key).collect::<Result<Vec<_>>>()?, end)?)?;
+            let values = self.values(plan.sort.iter().map(|(formula, _)| formula), &rows.columns, rows.rows)?;
+            let keys = values.into_iter().zip(&plan.sort).map(|(values, (_, options))| SortColumn { values, options: Some(*options) });
+            rows = rows.picked(&lexsort_to_indices(&keys.collect::<Vec<_>>(), end)?)?;
         }
         let count = end.map_or(rows.rows, |end| end.min(rows.rows)).saturating_sub(skip);
         if count < rows.rows {
             rows.columns.iter_mut().for_each(|column| *column = column.slice(skip.min(rows.rows), count));
         }
-        let columns = plan.output.iter().map(|formula| formula.evaluate(&rows.columns, count, self.parameters)).collect::<Result<_>>()?;
+        let columns = self.values(&plan.output, &rows.columns, count)?;
         Ok(RecordBatch::try_new_with_options(output.clone(), columns, &RecordBatchOptions::new().with_row_count(Some(count)))?)
     }
 }

@@ -5,6 +5,7 @@ mod notify;
 
 pub(crate) use notify::Relay;
 
+use crate::budget::Account;
 use crate::frontend::Frontend;
 use crate::outcome::Notice;
 use crate::registry::Entry;
@@ -14,8 +15,9 @@ use eddyline_serving::system::functions::{number, string, volatile};
 use eddyline_serving::system::{ScalarUDF, ScalarValue};
 use eddyline_serving::{CancelReason, Held};
 use eddyline_types::{Error, Result, SqlState};
+use notify::Queued;
 use parking_lot::Mutex;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,6 +25,8 @@ use std::time::Duration;
 pub(crate) struct SessionControl {
     frontend: Frontend,
     entry: Arc<Entry>,
+    /// Is charged for the notifications of the open transaction.
+    account: Account,
     state: Mutex<ControlState>,
 }
 
@@ -34,17 +38,20 @@ struct ControlState {
     advisory: HashMap<(Vec<u8>, bool), Vec<Held>>,
     /// What ends with the transaction, in order.
     pending: Vec<Pending>,
+    /// The notifications among them.
+    queued: HashSet<Queued>,
 }
 
 enum Pending {
     Lock(#[allow(dead_code, reason = "it is held")] Held),
     Listen(Option<String>, bool),
-    Notify(eddyline_protocol::catalog::Notification),
+    Notify(Queued, crate::budget::Charge),
 }
 
 impl SessionControl {
     pub fn new(frontend: Frontend, entry: Arc<Entry>) -> Self {
-        SessionControl { frontend, entry, state: Mutex::default() }
+        let account = frontend.budget().account(&entry.options().user);
+        SessionControl { frontend, entry, account, state: Mutex::default() }
     }
 
     pub fn begin_statement(&self, is_in_transaction: bool, lock_timeout_ms: u64) {
@@ -59,7 +66,12 @@ impl SessionControl {
 
     /// ROLLBACK TO SAVEPOINT.
     pub fn truncate(&self, pending: usize) {
-        self.state.lock().pending.truncate(pending);
+        let ControlState { pending: all, queued, .. } = &mut *self.state.lock();
+        for undone in all.drain(pending.min(all.len())..) {
+            if let Pending::Notify(notification, _) = undone {
+                queued.remove(&notification);
+            }
+        }
     }
 
     /// DISCARD ALL, and the end of the session.
@@ -79,6 +91,7 @@ impl SessionControl {
 
     /// Returns a warning if notifications of a committed transaction may be lost.
     pub async fn end_transaction(&self, is_committed: bool) -> Vec<Notice> {
+        self.state.lock().queued = HashSet::new();
         let pending = std::mem::take(&mut self.state.lock().pending);
         let sent = if is_committed { self.commit(pending).await } else { Ok(()) };
         sent.err()

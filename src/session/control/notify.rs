@@ -6,7 +6,7 @@ use eddyline_env::{clock, spawn};
 use eddyline_protocol::catalog::{CatalogChange, Notification};
 use eddyline_types::{Error, NodeId, Result, SqlState};
 use parking_lot::Mutex;
-use std::collections::HashSet;
+use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +15,19 @@ const MAX_CHANNEL: usize = 63;
 const MAX_PAYLOAD: usize = 7999;
 /// Between two looks at the log, while a frontend has listeners.
 const LOOK: Duration = Duration::from_millis(10);
+
+/// What a notification takes beside its texts, in the transaction's list and set.
+const ENTRY_BYTES: usize = size_of::<Notification>() + 2 * (size_of::<Pending>() + size_of::<Queued>());
+
+/// A notification that waits for its transaction's commit.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct Queued(Arc<Notification>);
+
+impl Hash for Queued {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        (&self.0.channel, &self.0.payload).hash(state);
+    }
+}
 
 /// How many notifications of the cluster a frontend has passed on; `None`: nobody listens there.
 #[derive(Default)]
@@ -55,17 +68,38 @@ impl SessionControl {
             (_, length) if length > MAX_PAYLOAD => "payload string too long",
             _ => {
                 let (database, sender) = (self.entry.options().database.clone(), self.entry.key().process_id);
-                return self
-                    .defer(Pending::Notify(Notification { database, channel: channel.into(), payload: payload.into(), sender }))
-                    .await;
+                return self.queue(Notification { database, channel: channel.into(), payload: payload.into(), sender }).await;
             }
         };
         Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, problem))
     }
 
-    /// Carries out what a transaction has asked for. Equal notifications are sent once.
+    /// Adds a notification to the transaction, unless it has an equal one. 53200: the client's share of memory is used up.
+    async fn queue(&self, notification: Notification) -> Result<()> {
+        let bytes = ENTRY_BYTES + notification.database.len() + notification.channel.len() + notification.payload.len();
+        let queued = Queued(Arc::new(notification));
+        let charge = {
+            let mut state = self.state.lock();
+            if state.queued.contains(&queued) {
+                return Ok(());
+            }
+            let charge = self.account.hold(bytes).map_err(|_| {
+                Error::user(SqlState::OUT_OF_MEMORY, "out of memory: too many notifications in one transaction")
+                    .with_hint("Send them in several transactions, or raise --memory-limit.")
+            })?;
+            if state.is_in_transaction {
+                state.queued.insert(queued.clone());
+            }
+            charge
+        };
+        self.defer(Pending::Notify(queued, charge)).await
+    }
+
+    /// Carries out what a transaction has asked for.
     pub(super) async fn commit(&self, pending: Vec<Pending>) -> Result<()> {
-        let (frontend, mut sent, mut seen) = (&self.frontend, Vec::new(), HashSet::new());
+        let frontend = &self.frontend;
+        let mut sent = Vec::new();
+        let mut charges = Vec::new();
         let is_alone = frontend.node() == NodeId::default();
         for item in pending {
             match item {
@@ -79,13 +113,19 @@ impl SessionControl {
                 Pending::Listen(channel, _) => {
                     self.entry.inbox().set_channels(|all| all.retain(|own| channel.as_ref().is_some_and(|c| c != own)))
                 }
-                Pending::Notify(new) => sent.extend(seen.insert((new.channel.clone(), new.payload.clone())).then_some(new)),
+                Pending::Notify(Queued(notification), charge) => {
+                    sent.push(notification);
+                    charges.push(charge);
+                }
             }
         }
         match (sent.is_empty(), is_alone) {
             (true, _) => {}
-            (false, true) => deliver(frontend, &sent.into_iter().map(Arc::new).collect::<Vec<_>>()),
-            (false, false) => frontend.coordinator().change_catalog(CatalogChange::Batch(vec![CatalogChange::Notify(sent)])).await?,
+            (false, true) => deliver(frontend, &sent),
+            (false, false) => {
+                let change = CatalogChange::Notify(sent.into_iter().map(Arc::unwrap_or_clone).collect());
+                frontend.coordinator().change_catalog(CatalogChange::Batch(vec![change])).await?
+            }
         }
         Ok(())
     }

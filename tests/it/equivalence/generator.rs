@@ -526,8 +526,29 @@ impl Generator {
             7 | 8 => self.subquery(&tables),
             _ => self.distinct(&inputs),
         };
+        let query = if self.chance(25) { self.with_equality(query, &columns) } else { query };
         self.next_view += 1;
         View { name: format!("s{}_v{}", self.seed, self.next_view), query, columns }
+    }
+
+    /// An equality filter above a whole query, such as an outer join, grouping sets or a union.
+    fn with_equality(&mut self, query: String, columns: &[(String, Type)]) -> String {
+        let Some(column) = self.column(columns, Type::Int, "") else { return query };
+        format!("SELECT * FROM ({query}) q WHERE {column} = {}", self.below(4))
+    }
+
+    /// The select list and the ORDER BY of a query over a view. Only the keys are shown, so tied rows look alike.
+    pub fn sort_keys(&mut self, view: &View) -> Option<(String, String)> {
+        let mut names: Vec<&str> =
+            view.columns.iter().filter(|(_, of)| matches!(of, Type::Int | Type::Bool)).map(|(name, _)| name.as_str()).collect();
+        if names.is_empty() {
+            return None;
+        }
+        let first = self.below(names.len());
+        names.rotate_left(first);
+        names.truncate(1 + self.below(3));
+        let keys: Vec<String> = names.iter().map(|name| format!("{name}{}", self.pick(&["", " DESC", " NULLS FIRST"]))).collect();
+        Some((names.join(", "), keys.join(", ")))
     }
 
     fn where_clause(&mut self, columns: &[(String, Type)], prefix: &str) -> String {

@@ -1,0 +1,98 @@
+//! Fails a job that expands one input chunk into more than fits in memory.
+//!
+//! A barrier cannot pass in the middle of a chunk, and operators hold an epoch's changes until its barrier. Set-returning functions and large computed
+//! values stream, so a job that filters or aggregates them needs little memory. One that keeps them all fails with 53200 and is quarantined, so that the
+//! other jobs go on.
+
+use eddyline_types::{Error, Result, SqlState};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// Shares of the process's memory limit: the expansion of one chunk from which a job is watched, and what it may then hold.
+const WATCHED_SHARE: u64 = 32;
+const HELD_SHARE: u64 = 4;
+/// Bytes that enter the operators of a watched shard between two measurements.
+const MEASURE_BYTES: u64 = 1 << 20;
+
+/// What the shards of one job on one node share.
+#[derive(Default)]
+pub struct JobExpansion {
+    /// Shards that have expanded a chunk in their current epoch.
+    expanding: AtomicU64,
+    /// By how many bytes the operators of all shards have grown in their current epochs.
+    grown: AtomicU64,
+}
+
+/// One shard's part.
+pub struct Expansion {
+    job: Arc<JobExpansion>,
+    limit: u64,
+    /// Bytes made of the current input chunk.
+    made: u64,
+    is_expanding: bool,
+    unmeasured: u64,
+    grown: u64,
+}
+
+impl Expansion {
+    /// For a shard of a process with that memory limit.
+    pub fn new(job: Arc<JobExpansion>, limit: u64) -> Self {
+        Expansion { job, limit, made: 0, is_expanding: false, unmeasured: 0, grown: 0 }
+    }
+
+    /// The shard takes its next input chunk.
+    pub fn begin_chunk(&mut self) {
+        self.made = 0;
+    }
+
+    /// An operator has emitted a further chunk for the same input.
+    pub fn note_output(&mut self, bytes: usize) {
+        self.made += bytes as u64;
+        if !self.is_expanding && self.made > self.limit / WATCHED_SHARE {
+            self.is_expanding = true;
+            self.job.expanding.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether some shard of the job has expanded a chunk in this epoch.
+    pub fn is_watched(&self) -> bool {
+        self.job.expanding.load(Ordering::Relaxed) > 0
+    }
+
+    /// A chunk has entered an operator of a watched job. `growth` measures what the shard's operators hold beyond what they did at the last barrier.
+    pub fn note_input(&mut self, bytes: usize, growth: impl FnOnce() -> u64) -> Result<()> {
+        self.unmeasured += bytes as u64;
+        if self.unmeasured < MEASURE_BYTES {
+            return Ok(());
+        }
+        self.unmeasured = 0;
+        let most = self.limit / HELD_SHARE;
+        if self.set_grown(growth()) <= most {
+            return Ok(());
+        }
+        let message = format!("out of memory: a batch of input rows expands to more than {} MiB of changes", most >> 20);
+        Err(Error::user(SqlState::OUT_OF_MEMORY, message)
+            .with_hint("Generate fewer or smaller rows, write fewer at a time, or raise --memory-limit."))
+    }
+
+    /// Returns the growth of the whole job.
+    fn set_grown(&mut self, bytes: u64) -> u64 {
+        let change = bytes.wrapping_sub(std::mem::replace(&mut self.grown, bytes));
+        self.job.grown.fetch_add(change, Ordering::Relaxed).wrapping_add(change)
+    }
+
+    /// The shard's operators have written the epoch's changes.
+    pub fn close_epoch(&mut self) {
+        self.made = 0;
+        self.set_grown(0);
+        if std::mem::take(&mut self.is_expanding) {
+            self.job.expanding.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+}
+
+impl Drop for Expansion {
+    fn drop(&mut self) {
+        self.close_epoch();
+    }
+}

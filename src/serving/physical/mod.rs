@@ -1,0 +1,32 @@
+//! Our changes to DataFusion's physical plans.
+//!
+//! `sort_orders` places sorts and exchanges without trusting what operators claim of their output. `projection` and `unnest` replace the operators that
+//! can make much data of little, and `batch_sizes` shrinks the batches of the others where rows are wide.
+//! `pushdown` keeps computed columns above the operators that drop rows. All of them insert the node of `adapter`.
+
+mod adapter;
+mod batch_sizes;
+mod projection;
+mod pushdown;
+mod sort_orders;
+mod unnest;
+
+pub(crate) use adapter::is_transparent;
+pub(crate) use batch_sizes::BatchSizes;
+
+use datafusion::physical_plan::ExecutionPlan;
+use eddyline_expr::rules::{self, PhysicalRule};
+use std::sync::Arc;
+
+/// A physical operator with its inputs.
+type Plan = Arc<dyn ExecutionPlan>;
+
+/// The required optimizer rules and the chosen optional ones.
+pub(crate) fn optimizer_rules(is_chosen: &dyn Fn(&str) -> bool) -> Vec<PhysicalRule> {
+    rules::physical(is_chosen, Arc::new(sort_orders::ProvenOrders)).into_iter().map(pushdown::guarded).collect()
+}
+
+/// The steps after the last optimizer rule, which would reject or undo them.
+pub(crate) fn finish(plan: Plan, sizes: &BatchSizes) -> datafusion::common::Result<Plan> {
+    projection::split_all(sizes.apply(sort_orders::hide_from_aggregates(plan)?)?)
+}
