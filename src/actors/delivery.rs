@@ -16,6 +16,7 @@ use eddyline_env::clock;
 use eddyline_operators::Handover;
 use eddyline_protocol::codec::{added_in, since};
 use eddyline_protocol::plan::{SinkLog, SinkNode, change};
+use eddyline_protocol::watermark::UNKNOWN;
 use eddyline_protocol::{ConnectorSpec, ErrorRecord, FragmentGraph, TableDesc};
 use eddyline_store::ScanOptions;
 use eddyline_types::chunk::slice_bytes;
@@ -202,6 +203,13 @@ impl Delivery {
         loop {
             versions.borrow_and_update();
             let available = self.whole_progress().await?.map_or(0, |progress| progress.next - target.next);
+            if !self.log.watermarks.is_empty() {
+                let unknown = || self.log.watermarks.iter().map(|(column, _)| (*column, UNKNOWN)).collect();
+                target.writer.set_event_times(&self.figures.handover.event_times(target.next + available.max(0)).unwrap_or_else(unknown));
+                if available <= 0 {
+                    target.writer.commit(target.next).await?;
+                }
+            }
             if available <= 0 {
                 self.figures.caught_up_ms.store(clock::unix_millis(), Ordering::Relaxed);
                 self.figures.clear_trouble();

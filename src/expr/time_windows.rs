@@ -276,6 +276,7 @@ impl ScalarUDFImpl for TimeWindow {
             if let Some(grid) = grid {
                 grid.starts(times.value(row), &mut found)?;
                 lists.values().append_slice(&found);
+                crate::memory::check().map_err(external)?;
             }
             lists.append(grid.is_some());
         }

@@ -5,6 +5,7 @@
 
 use crate::state::net::{Left, Net};
 use crate::state::write::StateTable;
+use crate::time::derive::CompiledBound;
 use crate::{OpContext, Operator, StateRequest, StateRows, Step};
 use arrow::array::{ArrayRef, AsArray, Int16Array, Int64Array, UInt32Array, new_null_array};
 use arrow::compute;
@@ -14,13 +15,18 @@ use eddyline_protocol::report::MAX_RECORDS_PER_EPOCH;
 use eddyline_protocol::table::KeyColumn;
 use eddyline_protocol::{Barrier, BarrierKind, ErrorRecord, TableDesc, TableWrite};
 use eddyline_types::{Chunk, Epoch, Error, Result};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Rows of one write.
 const PIECE: usize = 1 << 15;
+/// Positions whose event times are kept while the target is behind.
+const MAX_EVENT_TIMES: usize = 1024;
+
+/// How far event time is in the columns that have a watermark.
+pub type EventTimes = Vec<(usize, i64)>;
 
 /// How far a sink is, shared by who writes its log and who empties it.
 #[derive(Debug, Default)]
@@ -30,6 +36,8 @@ pub struct Handover {
     /// The target has taken what comes before this position.
     pub delivered: AtomicI64,
     rejected: Mutex<Rejected>,
+    /// By the position that the log had reached, ascending.
+    event_times: Mutex<VecDeque<(i64, EventTimes)>>,
 }
 
 /// Rows that the target has rejected, on their way to the errors table.
@@ -44,6 +52,22 @@ struct Rejected {
 impl Handover {
     fn rejected(&self) -> MutexGuard<'_, Rejected> {
         self.rejected.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn note_event_times(&self, position: i64, times: EventTimes) {
+        let mut all = self.event_times.lock().unwrap_or_else(PoisonError::into_inner);
+        if all.len() == MAX_EVENT_TIMES || all.back().is_some_and(|(last, _)| *last == position) {
+            all.pop_back();
+        }
+        all.push_back((position, times));
+    }
+
+    /// The latest event times that no change from a position on is behind, if any are known. Earlier ones are forgotten.
+    pub fn event_times(&self, position: i64) -> Option<EventTimes> {
+        let mut all = self.event_times.lock().unwrap_or_else(PoisonError::into_inner);
+        let latest = all.partition_point(|(reached, _)| *reached <= position).checked_sub(1)?;
+        all.drain(..latest);
+        all.front().map(|(_, times)| times.clone())
     }
 
     /// The change at a position is to be recorded as an error. It stays in the log until then.
@@ -85,6 +109,7 @@ pub struct LogWriter {
     schema: SchemaRef,
     mode: SinkMode,
     handover: Arc<Handover>,
+    watermarks: Vec<(usize, CompiledBound)>,
     /// Changes since the last checkpoint.
     changes: Vec<Chunk>,
     next: i64,
@@ -112,6 +137,7 @@ impl LogWriter {
             schema,
             mode: node.mode,
             handover,
+            watermarks: node.watermarks.iter().map(|(column, bound)| Ok((*column, CompiledBound::new(bound)?))).collect::<Result<_>>()?,
             changes: Vec::new(),
             next: 0,
             first: 0,
@@ -190,6 +216,15 @@ impl LogWriter {
         self.append_picked(&net.rows, &picks, changes, cx)
     }
 
+    /// Tells how far event time is, if all rows so far are in the log.
+    fn note_event_times(&self, cx: &OpContext) -> Result<()> {
+        if !self.watermarks.is_empty() && self.changes.is_empty() {
+            let times = self.watermarks.iter().map(|(column, bound)| Ok((*column, bound.event_time(&cx.watermarks)?)));
+            self.handover.note_event_times(self.next, times.collect::<Result<_>>()?);
+        }
+        Ok(())
+    }
+
     /// Drops what was delivered.
     fn drop_positions(&mut self, gone: Range<i64>, cx: &mut OpContext) -> Result<()> {
         let mut start = gone.start;
@@ -234,7 +269,7 @@ impl Operator for LogWriter {
 
     fn barrier(&mut self, barrier: &Barrier, cx: &mut OpContext) -> Result<()> {
         if barrier.kind != BarrierKind::Checkpoint {
-            return Ok(());
+            return self.note_event_times(cx);
         }
         // What is delivered now is committed, so it is in the log: this checkpoint's rows are behind it.
         let delivered = self.handover.take_records(barrier.epoch, &mut cx.errors).min(self.next);
@@ -257,7 +292,7 @@ impl Operator for LogWriter {
             let row = [self.next, self.first, born].map(|n| Arc::new(Int64Array::from(vec![n])) as ArrayRef);
             cx.writes.extend(self.progress.write(row.into(), &[false])?);
         }
-        Ok(())
+        self.note_event_times(cx)
     }
 
     fn is_sink(&self) -> bool {

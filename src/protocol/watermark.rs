@@ -37,8 +37,8 @@ pub enum WatermarkEffect {
     Advance,
     /// They are part of an unordered batch, and advance it only at its end.
     Defer,
-    /// They end such a batch.
-    Release,
+    /// They end such a batch, and advance it no further than a row with this time would. Later batches may have rows from there on.
+    Release(i64),
 }
 
 /// The input that holds a watermark back.

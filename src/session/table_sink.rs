@@ -4,7 +4,7 @@
 //! each change is applied exactly once.
 //!
 //! The rows of an epoch have no order, and neither have those of a backfill. In a table with a watermark, the batches of such a group
-//! therefore advance the watermark only with the last one.
+//! therefore advance the watermark only with the last one, and no further than event time has come in the sink's query.
 
 use crate::frontend::Frontend;
 use crate::run::{copy, once};
@@ -17,11 +17,12 @@ use async_trait::async_trait;
 use eddyline_connect::{Batching, Changes, SinkOpening, SinkWriter, Written};
 use eddyline_env::clock;
 use eddyline_expr::assignment::assign;
+use eddyline_expr::time_frames::integers;
 use eddyline_protocol::control::DmlChanges;
 use eddyline_protocol::database::split_schema;
 use eddyline_protocol::plan::{EVENT_TIME_CODEC, SinkMode, change};
 use eddyline_protocol::rights::{Object, Right};
-use eddyline_protocol::watermark::WatermarkEffect;
+use eddyline_protocol::watermark::{ENDED, UNKNOWN, WatermarkEffect};
 use eddyline_protocol::{JobStatus, Relation, TableDesc};
 use eddyline_serving::reader::RelationReader;
 use eddyline_serving::write::rows::{from_given, with_row_id};
@@ -42,9 +43,14 @@ pub fn open_table_sink(frontend: &Frontend, opening: SinkOpening) -> Result<Box<
     let (table, columns) = opening.spec.target_table().ok_or_else(|| Error::internal("the sink has no table"))?;
     let spec = opening.spec.clone();
     let catalog = frontend.catalog();
-    let has_watermark = catalog.relations.get(&table).is_some_and(|table| table.time.watermark.is_some());
-    let defers = has_watermark && catalog.codec >= EVENT_TIME_CODEC;
-    let writer = TableWriter { frontend: frontend.clone(), opening, table, columns, stored: None, defers, latest: None };
+    let watermarked = catalog.relations.get(&table).and_then(|table| Some((table, table.time.watermark.as_ref()?.column)));
+    let time_column = watermarked.and_then(|(table, column)| {
+        let at = columns.iter().position(|target| *target == column)?;
+        (spec.columns.get(at)?.data_type == table.columns[column].data_type).then_some(at)
+    });
+    let progress = Progress { time_column, event_time: ENDED, highest: UNKNOWN, released: UNKNOWN };
+    let defers = watermarked.is_some() && catalog.codec >= EVENT_TIME_CODEC;
+    let writer = TableWriter { frontend: frontend.clone(), opening, table, columns, stored: None, defers, latest: None, progress };
     eddyline_connect::throttled(&spec, Box::new(writer))
 }
 
@@ -60,6 +66,19 @@ struct TableWriter {
     defers: bool,
     /// The batch that is written once it is known whether it is the last of its checkpoint.
     latest: Option<Batch>,
+    progress: Progress,
+}
+
+/// How far the table's watermark may go.
+struct Progress {
+    /// The sink's column that fills the table's watermarked one without a conversion.
+    time_column: Option<usize>,
+    /// In that column. [`ENDED`]: it has no watermark, and sets no limit.
+    event_time: i64,
+    /// Among the rows that were written.
+    highest: i64,
+    /// The event time that the table was told last.
+    released: i64,
 }
 
 /// Changes that are ready to be written.
@@ -83,6 +102,8 @@ struct Target {
     desc: TableDesc,
     copy: CopyIn,
     cancel: Cancel,
+    /// Whether a new row may replace one with its key.
+    may_replace: bool,
 }
 
 impl TableWriter {
@@ -91,7 +112,8 @@ impl TableWriter {
         let (table, desc) = self.frontend.serving().pin(&[self.table], Freshness::Latest)?.relation(self.table)?;
         let catalog = self.frontend.catalog();
         let sink = catalog.relations.get(&self.opening.relation).ok_or_else(|| Error::unavailable("the sink is not in the catalog"))?;
-        let may = |right: Right| catalog.may(&sink.owner, right, &Object::Relation(self.table));
+        let owner = catalog.acting_owner(sink);
+        let may = |right: Right| catalog.may(owner, right, &Object::Relation(self.table));
         if !may(Right::Insert) || self.opening.mode == SinkMode::Upserts && !may(Right::Delete) {
             return Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, format!("permission denied for table {}", table.name)));
         }
@@ -100,7 +122,12 @@ impl TableWriter {
         session.variables.set("on_duplicate_key", "overwrite")?;
         let names: Vec<String> = self.columns.iter().map(|at| table.columns[*at].name.clone()).collect();
         let copy = copy::bind_columns(&session, &format!("{}.{}", copy::quoted(schema), copy::quoted(&table.name)), &names)?;
-        Ok(Target { session, table, desc, copy, cancel: Cancel::default() })
+        if let Some((_, sequence)) = copy.numbered.iter().find(|(_, sequence)| !catalog.may_number(owner, self.table, *sequence)) {
+            let name = catalog.relations.get(sequence).map_or("", |sequence| sequence.name.as_str());
+            return Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, format!("permission denied for sequence {name}")));
+        }
+        let may_replace = may(Right::Update) || self.opening.mode == SinkMode::Upserts;
+        Ok(Target { session, table, desc, copy, cancel: Cancel::default(), may_replace })
     }
 
     /// The last change of each key, checked against the table's constraints.
@@ -163,7 +190,7 @@ impl TableWriter {
 
     /// Adds a batch to the transaction.
     async fn collect(&self, target: &mut Target, prepared: Prepared) -> Result<()> {
-        let Target { session, table, cancel, .. } = target;
+        let Target { session, table, cancel, may_replace, .. } = target;
         if !prepared.deletes.is_empty() {
             let mut held = locks::none(session);
             locks::rows(session, &mut held, table.id, Some(&prepared.deletes), cancel).await?;
@@ -173,7 +200,7 @@ impl TableWriter {
             session.transaction.keep(held);
             constraints::collect(session, table, &changes)?;
         }
-        statement::insert(session, table, prepared.inserts, cancel).await.map(drop)
+        statement::insert_for(session, table, prepared.inserts, *may_replace, cancel).await.map(drop)
     }
 
     /// Writes a batch and its position in one transaction.
@@ -233,6 +260,10 @@ impl SinkWriter for TableWriter {
             }
             prepared => prepared?,
         };
+        if let Some(column) = self.progress.time_column {
+            self.progress.highest =
+                self.progress.highest.max(arrow::compute::max(&integers(changes.rows.column(column))?).unwrap_or(UNKNOWN));
+        }
         let batch = Batch { target, prepared, end: changes.end };
         if self.defers {
             self.latest = Some(batch);
@@ -242,8 +273,21 @@ impl SinkWriter for TableWriter {
         Ok(Written::All)
     }
 
+    fn set_event_times(&mut self, times: &[(usize, i64)]) {
+        let own = times.iter().find(|(column, _)| Some(*column) == self.progress.time_column);
+        self.progress.event_time = own.map_or(ENDED, |(_, time)| *time);
+    }
+
     async fn commit(&mut self, _end: i64) -> Result<()> {
-        let Some(batch) = self.latest.take() else { return Ok(()) };
-        self.apply(batch, WatermarkEffect::Release).await
+        let Progress { event_time, highest, released, .. } = self.progress;
+        let watermark = WatermarkEffect::Release(event_time);
+        if let Some(batch) = self.latest.take() {
+            self.apply(batch, watermark).await?;
+        } else if self.defers && released < highest.min(event_time) {
+            let changes = vec![(self.table, DmlChanges { watermark, ..DmlChanges::default() })];
+            commit::write_staged(&self.target()?.session, changes, &Cancel::default()).await?;
+        }
+        self.progress.released = event_time;
+        Ok(())
     }
 }

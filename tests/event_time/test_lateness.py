@@ -154,6 +154,18 @@ def test_the_backfill_of_a_sink_makes_no_row_late(server):
     assert server.rows(LATE) == [("0",)]
 
 
+def test_a_table_waits_for_the_slowest_split_of_its_sink(server, broker):
+    topic = broker.topic(2)
+    server.run(f"CREATE SOURCE taps ({COLUMNS}) WITH ({broker.options(topic)}, watermark.idle_timeout = 'off') FORMAT PLAIN ENCODE JSON")
+    server.run(f"CREATE TABLE w ({COLUMNS}) APPEND ONLY", "CREATE SINK k INTO w AS SELECT * FROM taps WHERE n <> 200")
+    for rows, (partition, second) in enumerate([(0, 100), (1, 5), (1, 7)], 1):
+        broker.produce(topic, events(second), partition=partition)
+        server.expect(f"SELECT count(*), ({LATE}) FROM w", [(str(rows), "0")])
+    value(server, "w", "w", 7 * 10**6)
+    broker.produce(topic, events(200), partition=1)
+    value(server, "w", "w", 100 * 10**6)
+
+
 STAMPED = "CREATE TABLE stamped (n INT, at TIMESTAMPTZ AS {}, {} WATERMARK FOR at AS at) APPEND ONLY"
 
 

@@ -5,7 +5,6 @@ import json
 import time
 
 import pytest
-import requests
 from producers.conftest import until
 
 COLUMNS = "n INT, ts TIMESTAMP, WATERMARK FOR ts AS ts"
@@ -46,7 +45,7 @@ def test_the_slowest_partition_holds_the_watermark_also_after_a_restart(server, 
         broker.produce(topic, events(*seconds), partition=partition)
     closed(server, {10: 3})
     server.expect(watermark("counts"), [("15", "active", "taps", "1")])
-    metrics = requests.get(server.http + "/metrics", timeout=10).text
+    metrics = server.metrics()
     assert 'name="counts",input="taps",column="ts",held_by="taps",split="1"} 1' in metrics
     assert 'eddyline_watermark_timestamp_seconds{job="2",name="counts",input="taps",column="ts"} 15\n' in metrics
     server.run("FLUSH", "ALTER MATERIALIZED VIEW counts SET PARALLELISM = 3")
@@ -185,7 +184,7 @@ def test_late_rows_keep_their_values_and_are_all_replayed(server):
         '{a,NULL,"b,c"}', '0f8fad5b-d9cb-469f-a165-70867728950e', '2024-01-01 00:00:00.000001+00' FROM generate_series(1, 2500)"""
     server.run(f"CREATE TABLE taps ({columns}, WATERMARK FOR ts AS ts) APPEND ONLY", *(f"CREATE TABLE {name} ({columns})" for name in ("copy", "replayed")))
     server.run("INSERT INTO taps (ts) VALUES ('2025-01-01')", f"INSERT INTO taps {values}", f"INSERT INTO copy {values}")
-    assert "eddyline_late_rows_total{job=\"1\",name=\"taps\"} 2500" in requests.get(server.http + "/metrics", timeout=10).text
+    assert "eddyline_late_rows_total{job=\"1\",name=\"taps\"} 2500" in server.metrics()
     server.kill()
     server.start()
     server.run("REPLAY LATE ROWS OF taps INTO replayed")

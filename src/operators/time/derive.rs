@@ -75,6 +75,13 @@ impl CompiledBound {
         })
     }
 
+    /// How far the column's event time is, before its lateness is subtracted. Idle inputs hold nothing back.
+    pub fn event_time(&self, watermarks: &[Watermark]) -> Result<i64> {
+        let watermark = self.watermark(0, watermarks)?;
+        let time = watermark.without_idle();
+        Ok(if time == UNKNOWN { time } else { time.saturating_add(watermark.lateness) })
+    }
+
     /// Besides the promise, it tells a reader that closes windows how far it may go while inputs are idle.
     fn watermark(&self, origin: u32, watermarks: &[Watermark]) -> Result<Watermark> {
         let mut merged = Watermark { origin, low: self.low(watermarks)?, active: None, high: UNKNOWN, lateness: 0 };

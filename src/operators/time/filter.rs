@@ -157,6 +157,9 @@ impl DynamicFilter {
                     errors.into_iter().filter(|_| self.writes && !was_null).for_each(|error| self.record_clock_error(error, cx));
                     return Ok(if self.node.passes_above { TOP.to_vec() } else { Vec::new() });
                 };
+                if was_null {
+                    return Ok(cut);
+                }
                 cut
             }
             MovingBound::Watermark(bound, data_type) => match bound.low(&cx.watermarks)? {

@@ -52,6 +52,8 @@ pub struct SplitWatermarks {
     is_deferring: bool,
     /// Where such rows take it once they are released.
     deferred: Option<i64>,
+    /// The event time up to which this epoch releases them.
+    released: i64,
     /// Of the next chunk.
     runs: Vec<(String, usize)>,
     read_at: u64,
@@ -60,11 +62,15 @@ pub struct SplitWatermarks {
     pending: Option<Chunk>,
 }
 
+/// The watermark after a row with some time, unless the expression fails for it.
+fn watermark_at(expr: &UnaryExpr, time: i64) -> Result<Option<i64>> {
+    Ok(max(&integers(&expr.evaluate(time_frames::times(&Int64Array::from(vec![time]), expr.input())?)?)?))
+}
+
 /// How far an expression stays behind its column. It is measured at the end of 1969, where months and truncation lag most.
 fn lateness(expr: &UnaryExpr) -> Result<i64> {
     const PROBE: i64 = -1;
-    let watermark = integers(&expr.evaluate(time_frames::times(&Int64Array::from(vec![PROBE]), expr.input())?)?)?;
-    Ok(max(&watermark).map_or(0, |time| PROBE.saturating_sub(time).max(0)))
+    Ok(watermark_at(expr, PROBE)?.map_or(0, |time| PROBE.saturating_sub(time).max(0)))
 }
 
 impl SplitWatermarks {
@@ -76,6 +82,7 @@ impl SplitWatermarks {
             expr,
             is_deferring: false,
             deferred: None,
+            released: UNKNOWN,
             table: node.splits.map(|id| StateTable::new(tables(id)?)).transpose()?,
             aside: SetAside::new(&node.json, node.relation, input)?,
             node: node.clone(),
@@ -153,6 +160,18 @@ impl SplitWatermarks {
         }
     }
 
+    fn release_deferred(&mut self) -> Result<()> {
+        let limit = std::mem::replace(&mut self.released, UNKNOWN);
+        let Some(deferred) = self.deferred.filter(|_| limit != UNKNOWN) else { return Ok(()) };
+        let most = match limit {
+            ENDED => None,
+            limit => watermark_at(&self.expr, limit)?.or((limit < 0).then_some(UNKNOWN)),
+        };
+        self.deferred = most.filter(|most| *most < deferred).map(|_| deferred);
+        self.advance(STATEMENTS.to_owned(), deferred.min(most.unwrap_or(ENDED)));
+        Ok(())
+    }
+
     fn save(&mut self, cx: &mut OpContext) -> Result<()> {
         let splits = std::mem::take(&mut self.unsaved);
         let Some(table) = &self.table else { return Ok(()) };
@@ -219,6 +238,7 @@ impl Operator for SplitWatermarks {
 
     fn barrier(&mut self, barrier: &Barrier, cx: &mut OpContext) -> Result<()> {
         if self.table.is_none() {
+            self.release_deferred()?;
             // All statements that waited are in this epoch, so the barrier is the evidence.
             let now = barrier_micros(barrier);
             if std::mem::replace(&mut self.reader, ReaderState::Reading) == ReaderState::Silent {
@@ -237,9 +257,9 @@ impl Operator for SplitWatermarks {
         match event {
             InletEvent::Batch(at, progress) => self.note_batch(at, progress),
             InletEvent::Statements(effect) => {
-                self.is_deferring = effect == WatermarkEffect::Defer;
-                if let Some(time) = self.deferred.take_if(|_| effect == WatermarkEffect::Release) {
-                    self.advance(STATEMENTS.to_owned(), time);
+                self.is_deferring = effect != WatermarkEffect::Advance;
+                if let WatermarkEffect::Release(limit) = effect {
+                    self.released = self.released.max(limit);
                 }
             }
             InletEvent::Interrupted if self.reader == ReaderState::Ended => {}

@@ -1,7 +1,9 @@
 //! Sinks: where the changes of a query leave the engine.
 
+use super::TimeBound;
 use super::ids::Id;
 use crate::catalog::ConnectorSpec;
+use crate::codec::{added_in, since};
 use arrow::datatypes::{DataType, Field, Schema};
 use eddyline_types::{ObjectId, TableId};
 use serde::{Deserialize, Serialize};
@@ -30,6 +32,9 @@ pub struct SinkLog {
     pub key: Vec<usize>,
     /// What the target wants to know.
     pub mode: SinkMode,
+    /// For a sink into a table: the columns that have a watermark.
+    #[serde(deserialize_with = "since::<17, _, _>", serialize_with = "added_in::<17, _, _>")]
+    pub watermarks: Vec<(usize, TimeBound)>,
 }
 
 /// What of a change reaches the target.

@@ -4,11 +4,12 @@
 
 use super::fragment::{Builder, Job};
 use super::plan::{Dist, StreamPlan};
+use super::time::bounds::time_bounds;
 use crate::bind::plans::first_rows;
 use crate::statement::NEW_RELATION;
 use arrow::datatypes::Schema;
 use datafusion::logical_expr::{Expr, LogicalPlan};
-use eddyline_protocol::plan::{SinkLog, SinkMode, SinkNode};
+use eddyline_protocol::plan::{EVENT_TIME_CODEC, SinkLog, SinkMode, SinkNode};
 use eddyline_protocol::{ConnectorSpec, NodeKind, Relation};
 use eddyline_types::{Error, Result, SqlState};
 
@@ -142,6 +143,7 @@ impl<'a> Target<'a> {
             // New versions without a key are told apart by all they have.
             key: if key.is_empty() { (0..self.visible).collect() } else { key.clone() },
             mode,
+            watermarks: if self.spec.target_table().is_some() && codec >= EVENT_TIME_CODEC { time_bounds(&tree) } else { Vec::new() },
         };
         let node = SinkNode { relation: NEW_RELATION, spec: self.spec.clone(), key, log: Some(log) };
         builder.push(&mut open, NodeKind::Sink(Box::new(node)), tree.arrow_schema());

@@ -45,6 +45,12 @@ pub(crate) fn watermarks(plan: &StreamPlan) -> ColumnBounds {
     bounds
 }
 
+/// Those of the columns that are times, by position.
+pub(crate) fn time_bounds(plan: &StreamPlan) -> Vec<(usize, TimeBound)> {
+    let bounds = watermarks(plan).into_iter().enumerate();
+    bounds.filter_map(|(at, bound)| Some((at, bound?))).filter(|(at, _)| is_time(plan.schema[*at].data_type())).collect()
+}
+
 fn derived(plan: &StreamPlan, inputs: &[ColumnBounds]) -> ColumnBounds {
     let (input, first) = (&plan.inputs[0], &inputs[0]);
     let picked = |columns: &[usize]| columns.iter().map(|at| first.get(*at).cloned().flatten()).collect::<ColumnBounds>();

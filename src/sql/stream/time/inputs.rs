@@ -3,7 +3,7 @@
 //! An idle input follows those that it shares a closing window with, and sets aside what it gets for a closed one.
 //! Inputs that only meet in a union, or in state that is cleaned, stay apart: nothing there would justify a late row.
 
-use super::bounds::{closing_bound, state_bounds, watermarks};
+use super::bounds::{closing_bound, state_bounds, time_bounds};
 use crate::bind::parse_stored_expr;
 use crate::encode::encode_expr;
 use crate::statement::NEW_RELATION;
@@ -204,9 +204,7 @@ impl Builder {
         if marked_inputs(tree).is_empty() {
             return Vec::new();
         }
-        let bounds = watermarks(tree).into_iter().take(visible).enumerate();
-        let is_time = |column: &usize| eddyline_expr::time_frames::is_time(tree.schema[*column].data_type());
-        let (columns, bounds): (Vec<usize>, Vec<TimeBound>) = bounds.filter_map(|(at, bound)| Some(at).filter(is_time).zip(bound)).unzip();
+        let (columns, bounds): (Vec<usize>, Vec<TimeBound>) = time_bounds(tree).into_iter().filter(|(at, _)| *at < visible).unzip();
         let published = |(column, bound): (&usize, TimeBound)| DerivedWatermark {
             origin: *column as u32,
             bound,
