@@ -57,3 +57,6 @@ pub struct BoundQuery {
     /// Names and types of the result as Postgres would name them.
     pub output: SchemaRef,
 }
+
+/// The name of the `SubqueryAlias` around the query of a view with `security_barrier`.
+pub const SECURITY_BARRIER: &str = "security_barrier";

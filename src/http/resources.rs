@@ -8,8 +8,10 @@ use crate::prefer;
 use crate::query::{self, RelationName, ident, literal};
 use crate::rows::find;
 use crate::run;
+use crate::users::user;
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse, web};
+use eddyline_protocol::visibility::HIDDEN;
 use eddyline_protocol::{Catalog, JobStatus, Relation, RelationKind};
 use eddyline_types::sql_types::parse_name;
 use eddyline_types::{Error, SqlState};
@@ -96,7 +98,7 @@ struct DescribedColumn {
     nullable: bool,
 }
 
-fn describe(app: &App, catalog: &Catalog, relation: &Relation) -> Description {
+fn describe(app: &App, request: &HttpRequest, catalog: &Catalog, relation: &Relation) -> Description {
     let seen = relation.columns.iter().filter(|c| !c.hidden);
     let key = relation.key.iter().map(|&i| &relation.columns[i]).filter(|c| !c.hidden);
     let job = catalog.jobs.get(&relation.id.into());
@@ -104,7 +106,10 @@ fn describe(app: &App, catalog: &Catalog, relation: &Relation) -> Description {
         None => (None, None),
         Some(JobStatus::Creating) => (Some("creating"), None),
         Some(JobStatus::Running) => (Some("running"), None),
-        Some(JobStatus::Quarantined { reason }) => (Some("quarantined"), Some(reason.to_string())),
+        Some(JobStatus::Quarantined { reason }) => {
+            let is_visible = catalog.may_see_failure(&user(request), relation.id);
+            (Some("quarantined"), Some(if is_visible { reason.as_str() } else { HIDDEN }.to_owned()))
+        }
     };
     let frontier = job.and_then(|job| app.frontend.frontiers().jobs.get(&job.id).copied());
     Description {
@@ -127,10 +132,11 @@ fn describe(app: &App, catalog: &Catalog, relation: &Relation) -> Description {
 
 /// `GET /v1/{family}`
 #[utoipa::path(get, path = "/v1/{views|tables|sources|sinks}", operation_id = "list*s", summary = "Every *", description = "", responses((status = 200, description = "By the name of the path", body = HashMap<String, Vec<Description>>)))]
-pub(crate) async fn list(path: web::Path<String>, app: web::Data<App>) -> Result<HttpResponse, Failure> {
+pub(crate) async fn list(request: HttpRequest, path: web::Path<String>, app: web::Data<App>) -> Result<HttpResponse, Failure> {
     let family = Family::parse(&path)?;
     let catalog = app.frontend.default_catalog();
-    let all: Vec<Description> = catalog.relations.values().filter(|r| family.holds(r.kind)).map(|r| describe(&app, &catalog, r)).collect();
+    let all: Vec<Description> =
+        catalog.relations.values().filter(|r| family.holds(r.kind)).map(|r| describe(&app, &request, &catalog, r)).collect();
     Ok(HttpResponse::Ok().json(json!({ path.as_str(): all })))
 }
 
@@ -152,14 +158,14 @@ fn find_in(catalog: &Catalog, family: Family, name: &str) -> Result<std::sync::A
 
 /// `GET /v1/{family}/{name}`
 #[utoipa::path(get, path = "/v1/{views|tables|sources|sinks}/{name}", operation_id = "get*", summary = "Describe a *", description = "", responses((status = 200, description = "What it is and how far", body = Description)))]
-pub(crate) async fn get(path: web::Path<(String, String)>, app: web::Data<App>) -> Result<HttpResponse, Failure> {
+pub(crate) async fn get(request: HttpRequest, path: web::Path<(String, String)>, app: web::Data<App>) -> Result<HttpResponse, Failure> {
     let catalog = app.frontend.default_catalog();
     let family = Family::parse(&path.0)?;
     let relation = match find_any(&catalog, &path.1) {
         Some(relation) if family.holds(relation.kind) => relation.clone(),
         _ => find_in(&catalog, family, &path.1)?,
     };
-    Ok(HttpResponse::Ok().json(describe(&app, &catalog, &relation)))
+    Ok(HttpResponse::Ok().json(describe(&app, &request, &catalog, &relation)))
 }
 
 /// `DELETE /v1/{family}/{name}?cascade=true`
@@ -339,7 +345,7 @@ pub(crate) async fn create(
     let is_short = prefer::has(&request, prefer::MINIMAL);
     let mut response = match find_any(&catalog, &creation.name) {
         _ if is_short => response.finish(),
-        Some(relation) => response.json(describe(&app, &catalog, relation)),
+        Some(relation) => response.json(describe(&app, &request, &catalog, relation)),
         // Dropped again by somebody else in the meantime.
         None => response.json(json!({ "name": creation.name })),
     };

@@ -12,6 +12,7 @@ use actix_web::middleware::Next;
 use actix_web::{HttpMessage, HttpRequest, ResponseError, web};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use eddyline_protocol::database::DEFAULT_DATABASE;
 use eddyline_protocol::role::ROOT;
 use eddyline_session::Credentials;
 use std::net::{IpAddr, Ipv4Addr};
@@ -34,7 +35,14 @@ pub(crate) async fn guard(
             None => app.frontend.user_of(header.and_then(credentials), peer).await,
         };
         match user {
-            Ok(user) => drop(request.extensions_mut().insert(User(user))),
+            Ok(user) => {
+                // `/v1/sql` names its database, and its session checks that one. Some other routes open no session.
+                let is_default_database = request.match_info().as_str().starts_with("/v1/") && request.match_info().as_str() != "/v1/sql";
+                if is_default_database && let Err(error) = app.frontend.check_entry(&user, DEFAULT_DATABASE) {
+                    return Ok(request.into_response(Failure::from(error).error_response()));
+                }
+                request.extensions_mut().insert(User(user));
+            }
             Err(error) => {
                 let failure = Failure { status: Some(StatusCode::UNAUTHORIZED), ..error.into() };
                 return Ok(request.into_response(failure.error_response()));

@@ -397,7 +397,7 @@ pub enum CatalogChange {
         /// Whether it is set.
         is_incomplete: bool,
     },
-    /// The changes of a transaction, in order: all or none. The variants below occur only here.
+    /// The changes of a transaction, in order: all or none. The variants from here to `Notify` occur only in a batch.
     Batch(#[serde(serialize_with = "crate::codec::needs::<15, _, _>")] Vec<CatalogChange>),
     /// Staged relations get their names.
     Publish(Vec<ObjectId>),
@@ -433,6 +433,18 @@ pub enum CatalogChange {
     DropDatabase(String),
     /// NOTIFY, for the other frontends of a cluster.
     Notify(Vec<Notification>),
+    /// Moves a subscription's cursor forward, possibly into a commit.
+    AdvanceCursor {
+        /// The subscription.
+        #[serde(serialize_with = "crate::codec::needs::<17, _, _>")]
+        relation: ObjectId,
+        /// The cursor's name.
+        cursor: String,
+        /// All changes up to this epoch are acknowledged.
+        epoch: Epoch,
+        /// Acknowledged rows of the next commit.
+        rows: u64,
+    },
 }
 
 /// What NOTIFY sends.

@@ -67,9 +67,10 @@ impl Catalog {
         let object =
             |object: &Object| if let Object::Schema(schema) = object { own(schema).map(Object::Schema) } else { Some(object.clone()) };
         seen.grants = self.grants.iter().filter_map(|(on, rights)| Some((object(on)?, rights.clone()))).collect();
+        let scope = self.privilege_scope(database);
         let later = |later: &Later| match &later.schema {
             Some(schema) => Some(Later { schema: Some(own(schema)?), ..later.clone() }),
-            None => Some(later.clone()),
+            None => Some(later.clone()).filter(|later| later.database == scope),
         };
         seen.later = self.later.iter().filter_map(|(on, rights)| Some((later(on)?, rights.clone()))).collect();
         Arc::new(seen)

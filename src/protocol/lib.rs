@@ -2,7 +2,7 @@
 //!
 //! Reading order: [`catalog`] (what exists) with [`constraint`], [`database`] and [`staging`], [`plan`] (fragments and operators of a job), [`table`] (state tables),
 //! [`barrier`] (how an epoch closes), [`version`] (files of a committed epoch), [`frontier`] (how far a reader may look),
-//! [`control`] (who tells whom what: meta and the executor), [`node`] (the processes of a cluster), [`role`] and [`rights`] (who may do what), [`report`] (poison rows), [`codec`] (bytes of all this) and [`chunk_bytes`] (of rows).
+//! [`control`] (who tells whom what: meta and the executor), [`node`] (the processes of a cluster), [`role`] and [`rights`] (who may do what), [`visibility`] (who may see a job's errors), [`report`] (poison rows), [`codec`] (bytes of all this) and [`chunk_bytes`] (of rows).
 //! This crate does no I/O and knows no planner: scalar expressions are opaque bytes here.
 
 pub mod barrier;
@@ -30,6 +30,7 @@ pub mod staging;
 pub mod subscription;
 pub mod table;
 pub mod version;
+pub mod visibility;
 pub mod watermark;
 
 pub use barrier::{Barrier, BarrierKind, Mutation};

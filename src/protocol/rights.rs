@@ -3,6 +3,8 @@
 //! Owners may do everything with what is theirs, superusers with everything. Others may do what GRANT has given to them, to a role that they belong to, or to everybody.
 
 use crate::catalog::{DEFAULT_SCHEMA, RelationKind};
+use crate::codec::DATABASE_PRIVILEGES;
+use crate::database::{DEFAULT_DATABASE, split_schema};
 use crate::role::ROOT;
 use crate::{Catalog, Relation};
 use eddyline_types::ObjectId;
@@ -16,7 +18,7 @@ pub const EVERYBODY: &str = "public";
 /// What rights are on.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Object {
-    /// The only database.
+    /// The default database. See [`Catalog::database_object`].
     Database,
     /// A namespace.
     Schema(String),
@@ -26,6 +28,8 @@ pub enum Object {
     Secret(String),
     /// CREATE CONNECTION.
     Connection(String),
+    /// CREATE DATABASE.
+    CreatedDatabase(#[serde(serialize_with = "crate::codec::needs::<17, _, _>")] String),
 }
 
 /// What somebody makes later: ALTER DEFAULT PRIVILEGES.
@@ -37,6 +41,9 @@ pub struct Later {
     pub schema: Option<String>,
     /// Of what kind.
     pub kind: LaterKind,
+    /// The database of an entry without a schema; `None`: the default one. See [`Catalog::privilege_scope`].
+    #[serde(deserialize_with = "crate::codec::since::<17, _, _>", serialize_with = "crate::codec::added_in::<17, _, _>")]
+    pub database: Option<String>,
 }
 
 /// As ALTER DEFAULT PRIVILEGES tells kinds apart.
@@ -182,6 +189,33 @@ impl Catalog {
         user == ROOT || self.roles.get(user).map_or(!self.asks_for_passwords(), |role| !role.is_ordinary)
     }
 
+    /// The role whose privileges a stored definition is bound with. An owner that is no role was a superuser while authentication was off.
+    pub fn acting_owner<'r>(&self, relation: &'r Relation) -> &'r str {
+        if self.roles.contains_key(&relation.owner) { &relation.owner } else { ROOT }
+    }
+
+    /// The name under which a database keeps its own privileges; `None`: it is the default one, or a node that knows only that one's is running.
+    pub fn privilege_scope(&self, database: &str) -> Option<String> {
+        (database != DEFAULT_DATABASE && self.codec >= DATABASE_PRIVILEGES).then(|| database.to_owned())
+    }
+
+    /// What CONNECT, CREATE and TEMPORARY of a database are granted on.
+    pub fn database_object(&self, database: &str) -> Object {
+        self.privilege_scope(database).map_or(Object::Database, Object::CreatedDatabase)
+    }
+
+    /// Gives each database a copy of the privileges that all databases shared before codec 17.
+    pub fn separate_database_privileges(&mut self) {
+        let shared: Vec<(Later, Rights)> =
+            self.later.iter().filter(|(on, _)| on.schema.is_none()).map(|(on, rights)| (on.clone(), rights.clone())).collect();
+        for name in self.databases.keys() {
+            if let Some(rights) = self.grants.get(&Object::Database).cloned() {
+                self.grants.insert(Object::CreatedDatabase(name.clone()), rights);
+            }
+            self.later.extend(shared.iter().map(|(on, rights)| (Later { database: Some(name.clone()), ..on.clone() }, rights.clone())));
+        }
+    }
+
     /// A role and those that it belongs to, directly or not.
     pub fn roles_of<'a>(&'a self, role: &'a str) -> BTreeSet<&'a str> {
         let (mut all, mut open) = (BTreeSet::new(), vec![role]);
@@ -197,6 +231,7 @@ impl Catalog {
     pub fn owner_of(&self, object: &Object) -> Option<&str> {
         match object {
             Object::Database => Some(ROOT),
+            Object::CreatedDatabase(name) => self.databases.get(name).map(|database| database.owner.as_str()),
             Object::Schema(name) if name != DEFAULT_SCHEMA && !self.schemas.contains(name) => None,
             Object::Schema(name) => Some(self.schema_owners.get(name).map_or(ROOT, String::as_str)),
             Object::Relation(id) => self.relations.get(id).map(|r| r.owner.as_str()),
@@ -208,7 +243,7 @@ impl Catalog {
     /// The rights that there are on an object.
     pub fn rights_on(&self, object: &Object) -> &'static [Right] {
         match object {
-            Object::Database => &[Right::Create, Right::Connect, Right::Temporary],
+            Object::Database | Object::CreatedDatabase(_) => &[Right::Create, Right::Connect, Right::Temporary],
             Object::Schema(_) => &[Right::Usage, Right::Create],
             Object::Relation(id) => self.relations.get(id).map_or(&[], |r| r.kind.rights()),
             Object::Secret(_) | Object::Connection(_) => &[Right::Usage],
@@ -221,8 +256,8 @@ impl Catalog {
             return Cow::Borrowed(rights);
         }
         Cow::Owned(match object {
-            Object::Database => Rights::to_everybody(&[Right::Connect, Right::Temporary]),
-            Object::Schema(name) if name == DEFAULT_SCHEMA => Rights::to_everybody(&[Right::Usage]),
+            Object::Database | Object::CreatedDatabase(_) => Rights::to_everybody(&[Right::Connect, Right::Temporary]),
+            Object::Schema(name) if split_schema(name).1 == DEFAULT_SCHEMA => Rights::to_everybody(&[Right::Usage]),
             Object::Relation(id) if self.relations.get(id).is_some_and(|r| r.function.is_some()) => Rights::to_everybody(&[Right::Execute]),
             Object::Schema(_) | Object::Relation(_) | Object::Secret(_) | Object::Connection(_) => Rights::default(),
         })
@@ -231,8 +266,9 @@ impl Catalog {
     /// The rights on a relation that was just made, if its owner has said what they are to be.
     pub fn rights_of_new(&self, relation: &Relation) -> Option<Rights> {
         let kind = LaterKind::of(relation.kind)?;
-        let everywhere = Later { owner: relation.owner.clone(), schema: None, kind };
-        let here = self.later.get(&Later { schema: Some(relation.schema_name.clone()), ..everywhere.clone() });
+        let database = self.privilege_scope(split_schema(&relation.schema_name).0);
+        let everywhere = Later { owner: relation.owner.clone(), schema: None, kind, database };
+        let here = self.later.get(&Later { schema: Some(relation.schema_name.clone()), database: None, ..everywhere.clone() });
         let general = self.later.get(&everywhere);
         if here.is_none() && general.is_none() {
             return None;
@@ -262,6 +298,14 @@ impl Catalog {
         }
         let (rights, roles) = (self.rights(object), self.roles_of(user));
         rights.given.iter().any(|(role, given)| given.contains(&right) && (role == EVERYBODY || roles.contains(role.as_str())))
+    }
+
+    /// Whether a user's rows may take numbers from a sequence that a DEFAULT of a table names: the user or the table's owner may call `nextval`.
+    pub fn may_number(&self, user: &str, table: ObjectId, sequence: ObjectId) -> bool {
+        let owner = self.relations.get(&table).map(|table| self.acting_owner(table));
+        let may_use =
+            |role: &str| [Right::Usage, Right::Update].into_iter().any(|right| self.may(role, right, &Object::Relation(sequence)));
+        may_use(user) || owner.is_some_and(may_use)
     }
 
     /// The table whose column takes its numbers from a sequence.
@@ -316,5 +360,22 @@ mod tests {
         catalog.schemas.clear();
         catalog.forget_rights();
         assert_eq!(catalog.grants.keys().collect::<Vec<_>>(), [&Object::Database]);
+    }
+
+    #[test]
+    fn databases_keep_the_privileges_that_they_shared() {
+        let mut catalog = Catalog { codec: 16, ..Catalog::default() };
+        catalog.roles.insert("ann".into(), role(true, &[]));
+        catalog.databases.insert("app".into(), crate::database::Database { oid: 1, owner: ROOT.into() });
+        let mut rights = Rights::default();
+        rights.change("ann", &[Right::Create], true);
+        catalog.grants.insert(catalog.database_object("app"), rights);
+        let may = |catalog: &Catalog, right, database: &str| catalog.may("ann", right, &catalog.database_object(database));
+        assert!(may(&catalog, Right::Create, DEFAULT_DATABASE), "older nodes know one set of privileges");
+        catalog.separate_database_privileges();
+        catalog.codec = DATABASE_PRIVILEGES;
+        catalog.grants.remove(&Object::Database);
+        assert!(may(&catalog, Right::Create, "app") && !may(&catalog, Right::Connect, "app"));
+        assert!(!may(&catalog, Right::Create, DEFAULT_DATABASE) && may(&catalog, Right::Connect, DEFAULT_DATABASE));
     }
 }

@@ -33,7 +33,7 @@ impl MetaState {
         catalog.databases.remove(name);
         catalog.schemas.retain(|schema| !is_inside(schema));
         catalog.schema_owners.retain(|schema, _| !is_inside(schema));
-        catalog.later.retain(|later, _| !later.schema.as_deref().is_some_and(is_inside));
+        catalog.later.retain(|later, _| !later.schema.as_deref().is_some_and(is_inside) && later.database.as_deref() != Some(name));
         catalog.forget_rights();
         Ok(Outcome::Done)
     }

@@ -75,6 +75,7 @@ impl MetaState {
             C::Follow { relation, now_ms, until_ms } => self.follow(*relation, *now_ms, *until_ms),
             C::Swap { pairs } => self.swap(pairs),
             C::SetCursor { relation, cursor, epoch } => self.set_cursor(*relation, cursor, *epoch),
+            C::AdvanceCursor { relation, cursor, epoch, .. } => self.set_cursor(*relation, cursor, Some(*epoch)),
             C::Batch(changes) => self.apply_all(changes),
             C::Publish(ids) => self.publish(ids),
             C::Drop(ids) => self.drop_relations(ids),
@@ -242,6 +243,7 @@ impl MetaState {
             });
         }
         catalog.relations.insert(new.id, Arc::new(altered));
+        catalog.propagate_watermark(new.id);
         if let (Some(graph), Some(job)) = (graph, catalog.jobs.get_mut(&new.id.into())) {
             Arc::make_mut(job).graph = graph;
         }

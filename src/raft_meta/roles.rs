@@ -130,6 +130,8 @@ impl MetaState {
         if let Some(gone) = on.iter().filter_map(|later| later.schema.as_ref()).find(|schema| !self.catalog.schemas.contains(schema)) {
             return Err(refused(RefusalCode::UndefinedSchema, format!("schema \"{gone}\" does not exist")));
         }
+        let mut databases = on.iter().filter_map(|later| later.database.clone());
+        databases.try_for_each(|name| check_object(&self.catalog, &Object::CreatedDatabase(name)))?;
         let catalog = self.change_catalog();
         for later in on {
             let mut changed = catalog.later.remove(later).unwrap_or_else(|| later.before());
@@ -182,7 +184,8 @@ impl MetaState {
         check_role(&self.catalog, owner)?;
         let catalog = self.change_catalog();
         match object {
-            Object::Database => return Err(refused(RefusalCode::DependentObjects, "the database is root's".into())),
+            Object::Database => return Err(refused(RefusalCode::DependentObjects, "the default database belongs to root".into())),
+            Object::CreatedDatabase(name) => catalog.databases.get_mut(name).into_iter().for_each(|d| d.owner = owner.to_owned()),
             Object::Schema(name) => drop(catalog.schema_owners.insert(name.clone(), owner.to_owned())),
             Object::Relation(id) => {
                 // Sequences of its columns and its indexes are its own.
@@ -215,7 +218,11 @@ fn owned_by(catalog: &Catalog, name: &str) -> Option<String> {
     let secret = || catalog.secrets.iter().find(|(_, s)| s.owner == name).map(|(secret, _)| format!("secret {secret}"));
     let connection = || catalog.connections.iter().find(|(_, c)| c.owner == name).map(|(connection, _)| format!("connection {connection}"));
     let schema = || catalog.schema_owners.iter().find(|(_, owner)| *owner == name).map(|(schema, _)| format!("schema {schema}"));
-    relation.or_else(secret).or_else(connection).or_else(schema)
+    let database = || {
+        let owned = catalog.databases.iter().find(|(database, of)| of.owner == name && catalog.privilege_scope(database).is_some());
+        owned.map(|(database, _)| format!("database {database}"))
+    };
+    relation.or_else(secret).or_else(connection).or_else(database).or_else(schema)
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use crate::session::Session;
 use arrow::datatypes::SchemaRef;
 use eddyline_env::clock;
 use eddyline_protocol::catalog::CatalogChange;
+use eddyline_protocol::database::split_schema;
 use eddyline_protocol::rights::{Object, Right};
 use eddyline_protocol::subscription::FOLLOWED_MS;
 use eddyline_protocol::{Relation, RelationKind};
@@ -49,7 +50,13 @@ impl Keeper for Kept {
 impl Session {
     /// Follows a table or materialized view, or what a subscription is of.
     pub async fn follow(&self, relation: &Relation, from: From) -> Result<Feed> {
+        // The client may resume from a position that another frontend gave it.
+        self.frontend.coordinator().catch_up().await;
         let catalog = self.frontend.catalog();
+        if !catalog.may(self.user(), Right::Usage, &Object::Schema(relation.schema_name.clone())) {
+            let message = format!("permission denied for schema {}", split_schema(&relation.schema_name).1);
+            return Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, message));
+        }
         let of = relation.subscription.as_ref().and_then(|s| catalog.relations.get(&s.of));
         let relation = of.map_or(relation, |of| of.as_ref());
         if relation.table.is_none() || matches!(relation.kind, RelationKind::Index) {
@@ -62,10 +69,20 @@ impl Session {
         let follower = self.frontend.serving().feeds().follow(relation.id, from, keeper).await?;
         Ok(Feed { follower, frontend: self.frontend.clone(), relation: relation.id, user, checked: catalog.version })
     }
+
+    /// The name under which a subscription keeps this user's cursor. A role that does not own the subscription has cursors of its own.
+    pub(crate) fn stored_cursor_name(&self, subscription: ObjectId, name: &str) -> String {
+        if self.frontend.catalog().owns(self.user(), &Object::Relation(subscription)) {
+            return name.to_owned();
+        }
+        // No identifier contains the separator.
+        format!("{}\0{name}", self.user())
+    }
 }
 
 fn check(frontend: &Frontend, user: &str, relation: ObjectId, name: &str) -> Result<()> {
-    if frontend.catalog().may(user, Right::Select, &Object::Relation(relation)) {
+    let catalog = frontend.catalog();
+    if catalog.relations.get(&relation).map_or(catalog.is_superuser(user), |relation| catalog.may_select(user, relation)) {
         return Ok(());
     }
     Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, format!("permission denied for relation {name}")))

@@ -301,9 +301,9 @@ impl Frontend {
     }
 
     /// Why a job does not run, or why what it does does not become durable; `None`: all is well, as far as is known.
-    pub(crate) fn trouble(&self, job: JobId) -> Option<String> {
+    pub(crate) fn trouble(&self, job: JobId, user: &str) -> Option<String> {
         let domain = self.inner.system.domains().into_iter().find(|d| d.jobs.contains(&job))?;
-        (domain.phase != "running").then_some(domain.last_error).flatten()
+        domain.last_error_for(&self.catalog(), user).filter(|_| domain.phase != "running").map(str::to_owned)
     }
 
     pub(crate) fn coordinator(&self) -> &Arc<dyn Coordinator> {

@@ -1,13 +1,13 @@
 //! Who a client is: nobody is asked while no user has a password; from the first one on everybody is.
 
-use crate::frontend::{DATABASE, Frontend, Protocol};
+use crate::frontend::{Frontend, Protocol};
 use crate::guessing::{Guesses, Turn};
 use crate::scram::{Exchange, Verifier};
 use crate::tokens;
 use eddyline_env::{clock, spawn};
 use eddyline_protocol::Catalog;
 use eddyline_protocol::catalog::CatalogChange;
-use eddyline_protocol::rights::{Object, Right};
+use eddyline_protocol::rights::Right;
 use eddyline_protocol::role::{ROOT, Role, RoleOptions};
 use eddyline_types::{Error, Result, SqlState};
 use parking_lot::Mutex;
@@ -82,16 +82,16 @@ impl Frontend {
         known.unwrap_or_else(|| Verifier::of_nobody(user, &self.vault().sign("users who do not exist")))
     }
 
-    /// Whether a user may come in at all.
-    pub(crate) fn check_entry(&self, user: &str) -> Result<()> {
+    /// Whether a user may log in and connect to a database.
+    pub fn check_entry(&self, user: &str, database: &str) -> Result<()> {
         let catalog = self.catalog();
         if catalog.roles.get(user).is_some_and(|role| role.cannot_login) {
             return Err(Error::user(SqlState("28000"), format!("role \"{user}\" is not permitted to log in")));
         }
-        if catalog.may(user, Right::Connect, &Object::Database) {
+        if catalog.may(user, Right::Connect, &catalog.database_object(database)) {
             return Ok(());
         }
-        Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, format!("permission denied for database \"{DATABASE}\""))
+        Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, format!("permission denied for database \"{database}\""))
             .with_detail("User does not have CONNECT privilege."))
     }
 

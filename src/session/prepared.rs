@@ -7,9 +7,9 @@ use crate::frontend::Frontend;
 use crate::session::{Session, Statement};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use eddyline_protocol::catalog::{CatalogChange, DEFAULT_SCHEMA};
-use eddyline_protocol::role::ROOT;
+use eddyline_protocol::rights::{Object, Right};
 use eddyline_protocol::{Catalog, Relation};
-use eddyline_serving::system::{ScalarUDF, SessionFacts, SystemSchemas, TableFunction, TableSource};
+use eddyline_serving::system::{CatalogReader, ScalarUDF, SessionFacts, SystemSchemas, TableFunction, TableSource};
 use eddyline_sql::statement::{BindContext, Bound, DdlStep, DmlKind, FeedTo, Parsed, SystemTables};
 use eddyline_types::{Error, Result, SqlState};
 use std::collections::BTreeMap;
@@ -121,6 +121,8 @@ pub(crate) struct Binder<'a> {
     settings: Arc<BTreeMap<String, String>>,
     search_path: Vec<String>,
     user: String,
+    /// The relation whose definition is bound.
+    rebuilt: Option<&'a Relation>,
 }
 
 impl<'a> Binder<'a> {
@@ -138,7 +140,7 @@ impl<'a> Binder<'a> {
             search_path.insert(0, session.temporary.clone());
         }
         let (settings, user) = (session.variables.all().clone(), session.user().to_owned());
-        Binder { session, frontend, settings, catalog, version, search_path, user }
+        Binder { session, frontend, settings, catalog, version, search_path, user, rebuilt: None }
     }
 
     /// The same as if something else existed.
@@ -146,11 +148,16 @@ impl<'a> Binder<'a> {
         Binder { catalog: Arc::new(catalog), ..Binder::of(session) }
     }
 
-    /// For the definition of a relation that is made once more.
-    pub fn for_relation(session: &'a Session, catalog: Catalog, relation: &Relation) -> Self {
+    /// For the definition of a relation that is made once more: with its owner's privileges, whoever causes that.
+    pub fn for_relation(session: &'a Session, mut catalog: Catalog, relation: &'a Relation) -> Self {
         let search_path = vec![relation.schema_name.clone(), DEFAULT_SCHEMA.to_owned()];
-        // Whether it may be there was asked when it was made.
-        let mut binder = Binder { search_path, user: ROOT.to_owned(), ..Binder::in_catalog(session, catalog) };
+        let user = catalog.acting_owner(relation).to_owned();
+        // Whether it may be in its schema was asked when it was made.
+        let schema = Object::Schema(relation.schema_name.clone());
+        let mut rights = catalog.rights(&schema).into_owned();
+        rights.change(&user, &[Right::Create], true);
+        catalog.grants.insert(schema, rights);
+        let mut binder = Binder { search_path, user, rebuilt: Some(relation), ..Binder::in_catalog(session, catalog) };
         // A definition names its zone unless that is UTC.
         Arc::make_mut(&mut binder.settings).remove("timezone");
         binder
@@ -189,7 +196,8 @@ impl<'a> Binder<'a> {
             qualify: eddyline_sql::qualified,
             database: self.session.database(),
         };
-        let schemas = self.frontend.serving().system().seen_through(self.session.view.clone(), self.session.database());
+        let reader = CatalogReader { database: self.session.database(), user: self.session.user(), view_options: Parsed::view_options };
+        let schemas = self.frontend.serving().system().seen_through(self.session.view.clone(), reader);
         let system = Hook { schemas, facts, session: self.session, functions: OnceLock::new() };
         let context = BindContext {
             catalog: &self.catalog,
@@ -200,7 +208,10 @@ impl<'a> Binder<'a> {
             settings: &self.settings,
             system: &system,
         };
-        let bound = eddyline_sql::bind(parsed, &context, hints)?;
+        let bound = match self.rebuilt {
+            Some(relation) => context.rebind(parsed, relation, &self.session.catalog())?,
+            None => eddyline_sql::bind(parsed, &context, hints)?,
+        };
         // A role may be gone or taken away since it was set; then it can only be given up.
         if !matches!(kind(&bound), "set" | "transaction") {
             self.session.check_role(&self.catalog, self.session.user())?;

@@ -162,7 +162,7 @@ impl Session {
             }
             DATABASE.clone_into(&mut options.database);
         }
-        frontend.check_entry(&options.user)?;
+        frontend.check_entry(&options.user, &options.database)?;
         let variables = Variables::new(&options.user, &frontend.limits().session_defaults, &options.settings)?;
         let of_user = frontend.catalog().roles.get(&options.user).and_then(|role| role.max_sessions);
         let entry = frontend.registry().open(options, frontend.limits().max_sessions, of_user)?;

@@ -2,6 +2,7 @@
 //!
 //! One test program with modules, since each program that links the planner costs seconds of linking.
 
+#![recursion_limit = "256"]
 #![allow(clippy::disallowed_methods, reason = "these tests stand outside the process and keep their own time")]
 
 mod access;
@@ -12,7 +13,9 @@ mod browser;
 mod bucket;
 mod cli;
 mod cluster;
+mod cluster_suites;
 mod conformance;
+mod connector_access;
 mod created;
 mod dashboards;
 mod databases;
@@ -46,6 +49,7 @@ mod kafka_rates;
 mod kafka_sink;
 mod kafka_source;
 mod memory;
+mod memory_limits;
 mod models;
 mod nexmark;
 mod pages;
@@ -53,6 +57,7 @@ mod passwords;
 mod past;
 mod paused;
 mod postgres;
+mod privileges;
 mod producers;
 mod quarantine;
 mod range_frames;
@@ -69,7 +74,9 @@ mod silence;
 mod simulation;
 mod sinks;
 mod slt;
+mod sort_orders;
 mod speed;
+mod subscriptions;
 mod tls;
 mod tokens;
 mod transactions;

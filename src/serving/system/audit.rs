@@ -17,7 +17,8 @@ pub(super) fn audit(origin: Origin) -> Arc<dyn TableProvider> {
         ("sqlstate", DataType::Utf8),
     ]);
     LazyTable::provider(columns, move |rows| {
-        for e in origin.system.audit() {
+        let catalog = origin.view.catalog();
+        for e in origin.system.audit().into_iter().filter(|e| origin.may_see_role(&catalog, &e.user)) {
             rows.push(&[
                 ("time", time(e.time_ms)),
                 ("event", text(e.event)),

@@ -172,11 +172,15 @@ pub(super) fn sequences(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
 }
 
 /// `pg_sequences`.
-pub(super) fn sequence_rows(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
+pub(super) fn sequence_rows(origin: &super::Origin, rows: &mut Rows) -> Result<()> {
+    use eddyline_protocol::rights::{Object, Right};
+    let catalog = &*origin.view.catalog();
     for relation in visible(catalog) {
         let Some(s) = &relation.sequence else { continue };
         // Front ends have taken numbers up to here; it may be that not all of them were given.
         let last = s.next.map_or(Some(if s.increment > 0 { s.max } else { s.min }), |next| next.checked_sub(s.increment));
+        let is_visible =
+            [Right::Usage, Right::Select].into_iter().any(|right| catalog.may(&origin.user, right, &Object::Relation(relation.id)));
         rows.push(&[
             ("schemaname", text(&relation.schema_name)),
             ("sequencename", text(&relation.name)),
@@ -188,7 +192,7 @@ pub(super) fn sequence_rows(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
             ("increment_by", signed(s.increment)),
             ("cycle", flag(s.cycles)),
             ("cache_size", signed(s.cache)),
-            ("last_value", ScalarValue::Int64(last.filter(|_| s.is_called))),
+            ("last_value", ScalarValue::Int64(last.filter(|_| s.is_called && is_visible))),
         ])?;
     }
     Ok(())

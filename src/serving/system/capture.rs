@@ -108,7 +108,7 @@ pub(super) fn sources(origin: Origin) -> Arc<dyn TableProvider> {
                 ("retained_bytes", maybe_long(row.log.retained_bytes)),
                 ("slot", maybe_text(option(source, "slot.name"))),
                 ("publication", maybe_text(option(source, "publication.name"))),
-                ("last_error", maybe_text(row.error)),
+                ("last_error", maybe_text(origin.failure(&catalog, source.id, row.error.as_deref()))),
             ])?;
         }
         Ok(())
@@ -146,7 +146,7 @@ pub(super) fn tables(origin: Origin) -> Arc<dyn TableProvider> {
                 ("status", text(phase)),
                 ("snapshot_rows", long(status.snapshot_rows)),
                 ("estimated_rows", maybe_long(status.estimated_rows)),
-                ("message", maybe_text(status.message)),
+                ("message", maybe_text(origin.failure(&catalog, table.id, status.message.as_deref()))),
             ])?;
         }
         Ok(())

@@ -6,11 +6,10 @@ use super::{Origin, SessionFacts, keys, postgres};
 use arrow::datatypes::DataType;
 use datafusion::logical_expr::ScalarUDF;
 use datafusion::scalar::ScalarValue;
-use eddyline_protocol::catalog::DEFAULT_SCHEMA;
 use eddyline_protocol::{Catalog, Relation};
 
-/// Gives the names in stored SQL of an object in a schema their own schemas, unless a search path finds them.
-pub type Qualify = fn(&str, &Catalog, &str, &[String]) -> String;
+/// Gives the names in stored SQL of a relation their own schemas, unless a search path finds them.
+pub type Qualify = fn(&str, &Catalog, Option<&Relation>, &[String]) -> String;
 
 /// A call whose first argument is an object id.
 struct Lookup<'a> {
@@ -26,7 +25,7 @@ impl Lookup<'_> {
     }
 
     fn qualified(&self, sql: &str, of: Option<&Relation>) -> String {
-        (self.qualify)(sql, self.catalog, of.map_or(DEFAULT_SCHEMA, |of| &of.schema_name), self.path)
+        (self.qualify)(sql, self.catalog, of, self.path)
     }
 
     fn relation(&self, at: usize) -> Option<&Relation> {

@@ -3,26 +3,13 @@
 use super::Origin;
 use super::state::ShardRow;
 use super::table::{LazyTable, flag, int, long, maybe_text, schema, text, time, timestamptz};
-use crate::failure::into_datafusion;
-use arrow::array::RecordBatch;
-use arrow::datatypes::{DataType, SchemaRef};
-use async_trait::async_trait;
-use datafusion::catalog::{Session, TableProvider};
-use datafusion::datasource::TableType;
-use datafusion::error::Result as DfResult;
-use datafusion::execution::TaskContext;
-use datafusion::logical_expr::Expr;
-use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
-use datafusion::physical_plan::streaming::{PartitionStream, StreamingTableExec};
-use datafusion::physical_plan::{ExecutionPlan, SendableRecordBatchStream};
+use arrow::datatypes::DataType;
+use datafusion::catalog::TableProvider;
 use datafusion::scalar::ScalarValue;
 use eddyline_env::clock;
 use eddyline_protocol::plan::{EdgeFrom, Head, Parallelism};
-use eddyline_protocol::report::errors_schema;
 use eddyline_protocol::{Catalog, FragmentGraph, Job, JobStatus, RelationKind, Version};
-use eddyline_store::{ScanOptions, Snapshot};
-use eddyline_types::{Epoch, FragmentId, JobId, ShardId, TableId, VNODE_COUNT, vnode};
-use futures::StreamExt;
+use eddyline_types::{FragmentId, ShardId, TableId, VNODE_COUNT, vnode};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -65,7 +52,7 @@ pub(crate) fn table(origin: &Origin, name: &str) -> Option<Arc<dyn TableProvider
         "watermarks" => super::watermarks::table(origin),
         "state_tables" => state_tables(origin),
         "freshness" => freshness(origin),
-        "errors" => Arc::new(ErrorsTable { origin }),
+        "errors" => super::errors::table(origin),
         "barriers" => barriers(origin),
         "sst_files" => sst_files(origin),
         "compactions" => compactions(origin),
@@ -114,7 +101,7 @@ fn jobs(origin: Origin) -> Arc<dyn TableProvider> {
             let domain = domains.iter().find(|d| d.jobs.contains(&job.id));
             let (state, reason) = match (status(&job.status), domain) {
                 // It is to run and does not, or what it does cannot be made durable.
-                (("running", None), Some(d)) if d.phase != "running" => (d.phase.as_str(), d.last_error.as_deref()),
+                (("running", None), Some(d)) if d.phase != "running" => (d.phase.as_str(), d.last_error_for(&catalog, &origin.user)),
                 (("running", None), _) => {
                     let of_source = sources.iter().filter(|s| s.job == job.id).find_map(|s| s.outage.as_deref());
                     ("running", of_source.or_else(|| figure?.outage.as_deref()))
@@ -140,7 +127,7 @@ fn jobs(origin: Origin) -> Arc<dyn TableProvider> {
                 ("rows_in", figure.map_or(ScalarValue::Null, |f| long(f.rows_in))),
                 ("rows_out", figure.map_or(ScalarValue::Null, |f| long(f.rows_out))),
                 ("errors", figure.map_or(ScalarValue::Null, |f| long(f.errors))),
-                ("reason", maybe_text(reason)),
+                ("reason", maybe_text(origin.failure(&catalog, job.id.into(), reason))),
                 ("definition", maybe_text(relation.map(|r| r.definition.clone()))),
                 ("created_at", relation.map_or(ScalarValue::Null, |r| time(r.created_ms))),
             ])?;
@@ -334,16 +321,18 @@ fn sources(origin: Origin) -> Arc<dyn TableProvider> {
                 let reader = catalog.relations.get(&split.job.into()).map(|r| r.name.clone());
                 let numbers = (split.offset.parse::<u64>().ok(), split.end.as_ref().and_then(|e| e.parse::<u64>().ok()));
                 let lag = if let (Some(at), Some(end)) = numbers { long(end.saturating_sub(at)) } else { ScalarValue::Null };
-                let is_split = !split.split.is_empty();
+                // File names and snapshot keys are values of the source.
+                let is_visible = catalog.may_see_inputs(&origin.user, relation.id);
+                let is_split = !split.split.is_empty() && is_visible;
                 let rest = [
                     ("job", int(split.job.0 as i32)),
                     ("read_by", maybe_text(reader)),
                     ("split", maybe_text(is_split.then_some(&split.split))),
                     ("position", maybe_text(is_split.then_some(&split.offset))),
-                    ("end_position", maybe_text(split.end.clone())),
+                    ("end_position", maybe_text(split.end.as_ref().filter(|_| is_visible))),
                     ("lag", lag),
                     ("status", text(if split.outage.is_some() { "retrying" } else { "running" })),
-                    ("last_error", maybe_text(split.outage.clone())),
+                    ("last_error", maybe_text(origin.failure(&catalog, relation.id, split.outage.as_deref()))),
                 ];
                 rows.push(&[head.clone().as_slice(), &rest].concat())?;
             }
@@ -383,7 +372,7 @@ fn sinks(origin: Origin) -> Arc<dyn TableProvider> {
                 ("delivered", sink.map_or(ScalarValue::Null, |s| long(s.delivered))),
                 ("backlog", sink.map_or(ScalarValue::Null, |s| long(s.backlog))),
                 ("caught_up_at", caught_up),
-                ("last_error", maybe_text(sink.and_then(|s| s.error.clone()))),
+                ("last_error", maybe_text(origin.failure(&catalog, relation.id, sink.and_then(|s| s.error.as_deref())))),
             ])?;
         }
         Ok(())
@@ -584,7 +573,8 @@ fn sessions(origin: Origin) -> Arc<dyn TableProvider> {
         ("active", DataType::Boolean),
     ]);
     LazyTable::provider(columns, move |rows| {
-        for s in origin.system.sessions() {
+        let catalog = origin.view.catalog();
+        for s in origin.system.sessions().into_iter().filter(|s| origin.may_see_role(&catalog, &s.user)) {
             let active = s.state == "active";
             rows.push(&[
                 ("id", int(s.id)),
@@ -610,72 +600,4 @@ fn settings(origin: Origin) -> Arc<dyn TableProvider> {
         }
         Ok(())
     })
-}
-
-/// The errors tables of all jobs, one after the other, each at its job's visible epoch.
-#[derive(Debug)]
-struct ErrorsTable {
-    origin: Origin,
-}
-
-#[async_trait]
-impl TableProvider for ErrorsTable {
-    fn schema(&self) -> SchemaRef {
-        errors_schema()
-    }
-
-    fn table_type(&self) -> TableType {
-        TableType::View
-    }
-
-    async fn scan(
-        &self,
-        _: &dyn Session,
-        projection: Option<&Vec<usize>>,
-        _: &[Expr],
-        limit: Option<usize>,
-    ) -> DfResult<Arc<dyn ExecutionPlan>> {
-        let before = self.origin.view.frontiers();
-        let snapshot = self.origin.store.snapshot();
-        let catalog = self.origin.view.catalog();
-        let read = |job: &Job| {
-            let frontier = before.jobs.get(&JobId(job.id.0)).copied().unwrap_or_default();
-            // A commit may have come between the frontiers and the snapshot.
-            (job.graph.errors_table, frontier.collected.max(frontier.committed).max(snapshot.committed(job.graph.errors_table)))
-        };
-        let tables = catalog.jobs.values().map(|job| read(job)).collect();
-        let part = ErrorsPart { snapshot, tables, limit, schema: errors_schema() };
-        Ok(Arc::new(StreamingTableExec::try_new(errors_schema(), vec![Arc::new(part)], projection, None, false, limit)?))
-    }
-}
-
-struct ErrorsPart {
-    snapshot: Snapshot,
-    tables: Vec<(TableId, Epoch)>,
-    limit: Option<usize>,
-    schema: SchemaRef,
-}
-
-impl std::fmt::Debug for ErrorsPart {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "ErrorsPart({} jobs)", self.tables.len())
-    }
-}
-
-impl PartitionStream for ErrorsPart {
-    fn schema(&self) -> &SchemaRef {
-        &self.schema
-    }
-
-    fn execute(&self, _: Arc<TaskContext>) -> SendableRecordBatchStream {
-        let (snapshot, limit, schema) = (self.snapshot.clone(), self.limit, self.schema.clone());
-        let rows = futures::stream::iter(self.tables.clone())
-            .map(move |(table, epoch)| snapshot.scan(table, epoch, ScanOptions { limit, ..Default::default() }))
-            .flatten()
-            .map(move |batch| {
-                let batch = batch.map_err(into_datafusion)?;
-                Ok(RecordBatch::try_new(schema.clone(), batch.columns().to_vec())?)
-            });
-        Box::pin(RecordBatchStreamAdapter::new(self.schema.clone(), rows.boxed()))
-    }
 }

@@ -8,6 +8,7 @@ mod belongings;
 pub mod capture;
 mod definitions;
 pub mod eddy;
+mod errors;
 pub mod functions;
 pub mod index_methods;
 mod information;
@@ -39,8 +40,11 @@ use datafusion::prelude::SessionContext;
 use datafusion_pg_catalog::pg_catalog::PgCatalogSchemaProvider;
 use datafusion_pg_catalog::pg_catalog::context::EmptyContextProvider;
 use eddyline_protocol::catalog::DEFAULT_SCHEMA;
+use eddyline_protocol::role::ROOT;
+use eddyline_protocol::visibility::HIDDEN;
+use eddyline_protocol::{Catalog, Relation};
 use eddyline_store::Store;
-use eddyline_types::Result;
+use eddyline_types::{ObjectId, Result};
 use std::sync::Arc;
 
 /// What the system's tables are made from.
@@ -49,8 +53,34 @@ pub(crate) struct Origin {
     pub store: Store,
     /// The session's.
     pub database: Arc<str>,
+    /// Who reads the tables. Rows and values are withheld when a table is scanned, so that no condition of a query sees them.
+    pub user: Arc<str>,
+    pub view_options: fn(&Relation) -> Vec<String>,
     pub view: Arc<dyn ClusterView>,
     pub system: Arc<dyn SystemState>,
+}
+
+/// The session that reads the system's tables.
+#[derive(Clone, Copy)]
+pub struct CatalogReader<'a> {
+    /// Its database.
+    pub database: &'a str,
+    /// Its current role.
+    pub user: &'a str,
+    /// Finds a view's `reloptions` in its definition.
+    pub view_options: fn(&Relation) -> Vec<String>,
+}
+
+impl Origin {
+    /// Whether the reader may see the sessions, tokens and audit entries of a role.
+    fn may_see_role(&self, catalog: &Catalog, role: &str) -> bool {
+        catalog.is_superuser(&self.user) || catalog.roles_of(&self.user).contains(role)
+    }
+
+    /// A job's reason or last error, as the reader may see it.
+    fn failure<'t>(&self, catalog: &Catalog, job: ObjectId, text: Option<&'t str>) -> Option<&'t str> {
+        text.map(|text| if catalog.may_see_failure(&self.user, job) { text } else { HIDDEN })
+    }
 }
 
 impl std::fmt::Debug for Origin {
@@ -91,7 +121,7 @@ impl SystemSchemas {
 
     /// Sets the schemas up over a query engine's state.
     pub fn new(state: &SessionState, store: Store, view: Arc<dyn ClusterView>, system: Arc<dyn SystemState>) -> Result<Self> {
-        let origin = Origin { store, view, system, database: DATABASE.into() };
+        let origin = Origin { store, view, system, database: DATABASE.into(), user: ROOT.into(), view_options: |_| Vec::new() };
         let context = SessionContext::new_with_state(base_state(state));
         datafusion_pg_catalog::setup_pg_catalog(&context, DATABASE, EmptyContextProvider).map_err(|e| from_datafusion(*e))?;
         functions::register(&context);
@@ -103,11 +133,10 @@ impl SystemSchemas {
     }
 
     /// The same schemas over a session's catalog.
-    pub fn seen_through(&self, view: Arc<dyn ClusterView>, database: &str) -> Self {
-        SystemSchemas {
-            origin: Origin { view, database: database.into(), store: self.origin.store.clone(), system: self.origin.system.clone() },
-            inner: self.inner.clone(),
-        }
+    pub fn seen_through(&self, view: Arc<dyn ClusterView>, reader: CatalogReader<'_>) -> Self {
+        let CatalogReader { database, user, view_options } = reader;
+        let origin = Origin { view, database: database.into(), user: user.into(), view_options, ..self.origin.clone() };
+        SystemSchemas { origin, inner: self.inner.clone() }
     }
 
     /// A table, for a planner.

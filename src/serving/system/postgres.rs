@@ -152,16 +152,19 @@ pub(super) fn shown(relation: &Relation) -> impl Iterator<Item = (usize, &Column
 pub(crate) fn table(origin: &Origin, name: &str) -> Option<Arc<dyn TableProvider>> {
     let origin = origin.clone();
     let stock = shapes::schema(name);
-    let from_catalog = |schema: SchemaRef, make: fn(&Catalog, &mut Rows) -> Result<()>| {
-        let view = origin.view.clone();
+    let for_reader = |schema: SchemaRef, make: Box<dyn Fn(&Origin, &mut Rows) -> Result<()> + Send + Sync>| {
+        let origin = origin.clone();
         let table = int(system_oid(name).unwrap_or(0));
         LazyTable::provider(schema, move |rows| {
-            make(&view.catalog(), rows)?;
+            make(&origin, rows)?;
             rows.fill("tableoid", &table)
         })
     };
+    let from_catalog = |schema: SchemaRef, make: fn(&Catalog, &mut Rows) -> Result<()>| {
+        for_reader(schema, Box::new(move |origin, rows| make(&origin.view.catalog(), rows)))
+    };
     Some(match name {
-        "pg_class" => from_catalog(stock?, classes),
+        "pg_class" => for_reader(stock?, Box::new(classes)),
         "pg_attribute" => from_catalog(stock?, attributes),
         "pg_namespace" => from_catalog(stock?, namespace_rows),
         "pg_index" => from_catalog(stock?, keys::indexes),
@@ -185,7 +188,7 @@ pub(crate) fn table(origin: &Origin, name: &str) -> Option<Arc<dyn TableProvider
         "pg_depend" => from_catalog(stock?, belongings::dependencies),
         "pg_description" => from_catalog(stock?, belongings::descriptions),
         "pg_sequence" => from_catalog(stock?, belongings::sequences),
-        "pg_sequences" => from_catalog(stock?, belongings::sequence_rows),
+        "pg_sequences" => for_reader(stock?, Box::new(belongings::sequence_rows)),
         "pg_stat_activity" => activity(origin, shapes::nullable(&*stock?)),
         "pg_stat_user_tables" => from_catalog(stock?, table_statistics),
         "pg_extension" => from_catalog(stock?, belongings::extensions),
@@ -202,7 +205,17 @@ fn access_method(relation: &Relation) -> i32 {
     }
 }
 
-fn classes(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
+/// `reloptions`.
+fn options(origin: &Origin, relation: &Relation) -> ScalarValue {
+    if let Some(index) = &relation.index {
+        return index_methods::options(&index.details.method);
+    }
+    let options: Vec<ScalarValue> = (origin.view_options)(relation).into_iter().map(text).collect();
+    if options.is_empty() { ScalarValue::Null } else { ScalarValue::List(ScalarValue::new_list_nullable(&options, &DataType::Utf8)) }
+}
+
+fn classes(origin: &Origin, rows: &mut Rows) -> Result<()> {
+    let catalog = &*origin.view.catalog();
     let referenced: std::collections::BTreeSet<_> = visible(catalog).flat_map(|r| &r.rules.foreign_keys).map(|key| key.parent).collect();
     let namespaces = namespaces(catalog);
     for relation in visible(catalog) {
@@ -214,7 +227,7 @@ fn classes(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
             ("relowner", int(role_oid(catalog, &relation.owner))),
             ("relacl", acl(catalog, &Object::Relation(relation.id))),
             ("relam", int(access_method(relation))),
-            ("reloptions", relation.index.as_ref().map_or(ScalarValue::Null, |index| index_methods::options(&index.details.method))),
+            ("reloptions", options(origin, relation)),
             ("reloftype", int(0)),
             ("reltuples", ScalarValue::Float64(Some(-1.0))),
             ("relhasindex", has_indexes(catalog, relation)),
@@ -394,7 +407,7 @@ fn defaults(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
     Ok(())
 }
 
-fn database_oid(catalog: &Catalog, name: &str) -> i32 {
+pub(super) fn database_oid(catalog: &Catalog, name: &str) -> i32 {
     catalog.databases.get(name).map_or(DATABASE_OID, |database| database.oid as i32)
 }
 
@@ -405,7 +418,7 @@ fn databases(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
             ("oid", int(database_oid(catalog, name))),
             ("datname", text(name)),
             ("datdba", int(role_oid(catalog, owner))),
-            ("datacl", acl(catalog, &Object::Database)),
+            ("datacl", acl(catalog, &catalog.database_object(name))),
             ("encoding", int(6)),
             ("datlocprovider", text("c")),
             ("datcollate", text("C")),
@@ -543,7 +556,7 @@ pub fn settings(all: Vec<(String, String, String)>) -> Option<Arc<dyn TableProvi
 fn activity(origin: Origin, columns: SchemaRef) -> Arc<dyn TableProvider> {
     LazyTable::provider(columns, move |rows| {
         let catalog = origin.view.catalog();
-        for s in origin.system.sessions() {
+        for s in origin.system.sessions().into_iter().filter(|s| origin.may_see_role(&catalog, &s.user)) {
             rows.push(&[
                 ("datid", int(database_oid(&catalog, &s.database))),
                 ("datname", text(s.database)),

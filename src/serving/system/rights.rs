@@ -1,7 +1,7 @@
 //! Users and their rights, as the system's tables and functions tell of them.
 
 use super::functions::{class_of, fallible, number, string};
-use super::postgres::{namespace_oid, namespaces, relation_of};
+use super::postgres::{database_oid, namespace_oid, namespaces, relation_of};
 use super::table::{LazyTable, Rows, flag, int, schema as schema_of, text, time, timestamptz};
 use super::{DATABASE, Origin, SessionFacts};
 use arrow::datatypes::DataType;
@@ -90,7 +90,8 @@ pub(super) fn tokens(origin: Origin) -> Arc<dyn TableProvider> {
     let columns =
         schema_of(&[("name", DataType::Utf8), ("user", DataType::Utf8), ("created_at", timestamptz()), ("valid_until", timestamptz())]);
     LazyTable::provider(columns, move |rows| {
-        for (name, token) in &origin.view.catalog().tokens {
+        let catalog = origin.view.catalog();
+        for (name, token) in catalog.tokens.iter().filter(|(_, token)| origin.may_see_role(&catalog, &token.user)) {
             rows.push(&[
                 ("name", text(name)),
                 ("user", text(&token.user)),
@@ -175,8 +176,16 @@ fn schema(catalog: &Catalog, value: &ScalarValue, _: &[String]) -> Result<Option
     Ok(found.map(Object::Schema).filter(|schema| catalog.owner_of(schema).is_some()))
 }
 
-fn database(_: &Catalog, _: &ScalarValue, _: &[String]) -> Result<Option<Object>> {
-    Ok(Some(Object::Database))
+fn database(catalog: &Catalog, value: &ScalarValue, _: &[String]) -> Result<Option<Object>> {
+    let mut names = catalog.databases.keys().map(String::as_str).chain([DATABASE]);
+    match (number(Some(value)), string(Some(value))) {
+        (Some(oid), _) => Ok(names.find(|name| i64::from(database_oid(catalog, name)) == oid).map(|name| catalog.database_object(name))),
+        (None, Some(name)) if catalog.has_database(&name) => Ok(Some(catalog.database_object(&name))),
+        // A client that connects to PostgreSQL's maintenance database gets the default one.
+        (None, Some(name)) if name == "postgres" => Ok(Some(Object::Database)),
+        (None, Some(name)) => Err(Error::user(SqlState::INVALID_CATALOG_NAME, format!("database \"{name}\" does not exist"))),
+        (None, None) => Ok(None),
+    }
 }
 
 /// Whether a user has one of the rights that a text names: `SELECT, INSERT WITH GRANT OPTION`.

@@ -88,6 +88,9 @@ impl SequenceFunction {
         match found {
             None => Err(Error::user(SqlState::UNDEFINED_TABLE, format!("relation \"{name}\" does not exist"))),
             Some(r) if r.sequence.is_none() => Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" is not a sequence", r.name))),
+            Some(r) if numbers.is_none() && !catalog.may(&self.user, Right::Usage, &Object::Schema(r.schema_name.clone())) => {
+                Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, format!("permission denied for schema {}", r.schema_name)))
+            }
             Some(r) if !self.is_allowed(&catalog, r) => {
                 let message = format!("permission denied for sequence {}", r.name);
                 Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, message).with_hint("nextval needs the right to USAGE, setval to UPDATE."))

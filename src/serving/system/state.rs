@@ -1,7 +1,8 @@
 //! What a node tells about itself, for `eddy_catalog`. Implemented by `Node`, which knows every engine.
 
-use eddyline_protocol::Version;
 use eddyline_protocol::control::JobFigures;
+use eddyline_protocol::visibility::HIDDEN;
+use eddyline_protocol::{Catalog, Version};
 use eddyline_store::compactions::Compaction;
 use eddyline_types::{DomainId, Epoch, JobId, NodeId, ObjectId, ShardId};
 use std::sync::Arc;
@@ -164,6 +165,14 @@ pub struct DomainRow {
     pub failures: u32,
     /// What ended the last attempt.
     pub last_error: Option<String>,
+}
+
+impl DomainRow {
+    /// `last_error` as a user may see it: any job of the domain may have raised it.
+    pub fn last_error_for(&self, catalog: &Catalog, user: &str) -> Option<&str> {
+        let is_visible = || self.jobs.iter().all(|job| catalog.may_see_failure(user, (*job).into()));
+        self.last_error.as_deref().map(|error| if is_visible() { error } else { HIDDEN })
+    }
 }
 
 /// One barrier.

@@ -106,6 +106,9 @@ pub(super) fn table(origin: Origin) -> Arc<dyn TableProvider> {
     LazyTable::provider(columns, move |rows| {
         let catalog = origin.view.catalog();
         for row in watermark_rows(&catalog, &origin.system.shards()) {
+            // A watermark is a value of a column upstream.
+            let is_visible = catalog.may_see_failure(&origin.user, row.job.into());
+            let row = if is_visible { row } else { WatermarkRow { value: None, micros: None, held_by: None, ..row } };
             let (held_by, split) = row.held_by.clone().unzip();
             rows.push(&[
                 ("job", int(row.job.0 as i32)),

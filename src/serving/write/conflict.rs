@@ -39,6 +39,8 @@ pub struct Insertion<'a> {
     pub on_conflict: Option<OnConflict<'a>>,
     /// For a row with an existing primary key that the clause lets pass.
     pub on_duplicate: OnDuplicate,
+    /// The writer has UPDATE on the table. Without it, a row that would replace a stored one is an error.
+    pub may_replace: bool,
     /// Values of `$1`, `$2`, ...: arrays of one row.
     pub parameters: &'a [ArrayRef],
     /// Expressions over all columns of the relation, and the schema of their result.
@@ -77,7 +79,7 @@ pub async fn resolve(point: &ReadPoint, insertion: Insertion<'_>) -> Result<DmlR
     let Insertion { table, rows, returning, cancel, .. } = insertion;
     let relation = point.relation(table)?.0;
     let Some(on) = insertion.on_conflict else {
-        return from_rows(&relation, DmlKind::Insert, by_policy(point, &relation, rows, insertion.on_duplicate).await?, returning, cancel);
+        return from_rows(&relation, DmlKind::Insert, by_policy(point, &relation, rows, insertion).await?, returning, cancel);
     };
     let (whole, mut all) = (with_row_id(&relation, rows)?, Vec::new());
     for spec in on.arbiters {
@@ -97,7 +99,7 @@ pub async fn resolve(point: &ReadPoint, insertion: Insertion<'_>) -> Result<DmlR
             seen.extend(values());
         }
     }
-    let new = by_policy(point, &relation, &filter_record_batch(rows, &BooleanArray::from(free))?, insertion.on_duplicate).await?;
+    let new = by_policy(point, &relation, &filter_record_batch(rows, &BooleanArray::from(free))?, insertion).await?;
     let mut done = from_rows(&relation, DmlKind::Insert, new.clone(), returning, cancel)?;
     let Some((update, matches)) = on.update.zip(all.first()).filter(|_| !pairs.is_empty()) else { return Ok(done) };
     let (stored, excluded): (Vec<u32>, Vec<u32>) = pairs.into_iter().unzip();
@@ -139,12 +141,18 @@ fn updated_rows(
 }
 
 /// The rows that are to replace those with their primary keys.
-async fn by_policy(point: &ReadPoint, relation: &Relation, rows: &RecordBatch, policy: OnDuplicate) -> Result<RecordBatch> {
-    if policy == OnDuplicate::Overwrite || !relation.has_primary_key() {
+async fn by_policy(point: &ReadPoint, relation: &Relation, rows: &RecordBatch, insertion: Insertion<'_>) -> Result<RecordBatch> {
+    let policy = insertion.on_duplicate;
+    if policy == OnDuplicate::Overwrite && insertion.may_replace || !relation.has_primary_key() {
         return Ok(rows.clone());
     }
     let spec = KeySpec::of_columns(relation.id, &relation.key);
     let matches = Matches::of(point, &spec, &with_row_id(relation, rows)?).await?;
+    let replaces = matches!(policy, OnDuplicate::Overwrite | OnDuplicate::UpdateIfNotNull) && matches.stored.num_rows() > 0;
+    if replaces && !insertion.may_replace {
+        return Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, format!("permission denied for table {}", relation.name))
+            .with_detail("A new row has the primary key of a stored one. Replacing that row needs the UPDATE privilege."));
+    }
     // For each row the one that it meets: a stored one (batch 0), or the last new one before it (batch 1).
     let mut last: HashMap<&[u8], usize> = HashMap::new();
     let before = (0..rows.num_rows()).map(|row| {

@@ -7,6 +7,7 @@ use crate::session::{Session, Statement};
 use crate::write::constraints;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::database::split_schema;
+use eddyline_protocol::rights::Object;
 use eddyline_protocol::{Catalog, Relation, RelationKind};
 use eddyline_serving::Cancel;
 use eddyline_sql::statement::{Bound, CreateRelation, Ddl, DdlStep, Replace, Successor};
@@ -66,8 +67,12 @@ impl DdlRun<'_> {
     /// The catalog with the successors so far, and without any of the old relations.
     fn after(&self, replace: &Replace, pairs: &[(ObjectId, ObjectId)]) -> Catalog {
         let (mut catalog, stored) = (eddyline_sql::without(&self.session.catalog(), &replace.relations), self.session.view.stored());
-        for new in pairs.iter().filter_map(|(_, new)| stored.relations.get(new)) {
+        for (old, new) in pairs.iter().filter_map(|(old, new)| Some((*old, stored.relations.get(new)?))) {
             let schema_name = split_schema(&new.schema_name).1.to_owned();
+            // It inherits them at the commit.
+            if let Some(rights) = catalog.grants.remove(&Object::Relation(old)) {
+                catalog.grants.insert(Object::Relation(new.id), rights);
+            }
             catalog.relations.insert(new.id, Arc::new(Relation { schema_name, ..Relation::clone(new) }));
             catalog.jobs.extend(stored.jobs.get(&new.id.into()).map(|job| (job.id, job.clone())));
         }
@@ -100,6 +105,12 @@ fn kept(successor: &Successor, old: &Relation, new: CreateRelation) -> Result<Cr
 }
 
 fn cannot_follow(reader: &Relation, error: &Error) -> Error {
+    if error.sqlstate() == SqlState::INSUFFICIENT_PRIVILEGE {
+        let (kind, name) = (reader.kind.name(), &reader.name);
+        let message = format!("{kind} {name} reads the relation, and cannot be rebuilt as its owner {}: {}", reader.owner, error.message());
+        return Error::user(SqlState::INSUFFICIENT_PRIVILEGE, message)
+            .with_hint("Grant the privilege to that owner, or drop the dependent.");
+    }
     let message =
         format!("{} {} reads the relation, and does not fit to the new one: {}", reader.kind.name(), reader.name, error.message());
     Error::user(SqlState::DEPENDENT_OBJECTS, message).with_hint("Drop it first, or keep the columns that it reads.")

@@ -44,7 +44,7 @@ impl DdlRun<'_> {
         while let Some(batch) = rows.try_next().await? {
             (bytes, count) = (bytes + slice_bytes(&batch), count + batch.num_rows() as u64);
             batches.push(batch);
-            if bytes >= LOAD_BYTES {
+            if bytes >= LOAD_BYTES.min(eddyline_expr::memory::limit() / 64) {
                 self.store(table, std::mem::take(&mut batches)).await?;
                 bytes = 0;
             }
@@ -65,7 +65,8 @@ impl DdlRun<'_> {
         }
         let rows = &fitted(&relation, RecordBatch::try_from_iter_with_nullable(columns)?)?;
         let (on_duplicate, cancel) = (OnDuplicate::Error, self.cancel);
-        let insertion = Insertion { table, rows, on_conflict: None, on_duplicate, parameters: &[], returning: None, cancel };
+        let insertion =
+            Insertion { table, rows, on_conflict: None, on_duplicate, may_replace: false, parameters: &[], returning: None, cancel };
         let done = cancel.race(conflict::resolve(&point, insertion)).await.map_err(not_unique)?;
         commit::fail_point("load")?;
         commit::write_staged(self.session, vec![(table, done.changes)], cancel).await.map(drop)

@@ -6,6 +6,7 @@ use crate::run::capture;
 use crate::session::Session;
 use crate::write::commit;
 use eddyline_env::{clock, random, spawn};
+use eddyline_protocol::visibility::HIDDEN;
 use eddyline_protocol::{Catalog, JobStatus};
 use eddyline_serving::Cancel;
 use eddyline_sql::statement::CreateRelation;
@@ -74,7 +75,13 @@ pub(crate) async fn wait(session: &mut Session, cancel: &Cancel) -> Result<Outco
     }
     let tables: Vec<_> = session.catalog().relations.values().filter(|table| table.captured_from().is_some()).cloned().collect();
     for table in &tables {
-        capture::wait_for_snapshot(&session.frontend, table.id, cancel).await?;
+        let hide = |error: Error| match error.sqlstate() {
+            SqlState::NOT_IN_PREREQUISITE_STATE if !session.catalog().may_see_failure(session.user(), table.id) => {
+                Error::user(error.sqlstate(), format!("\"{}\" does not follow its source: {HIDDEN}", table.name))
+            }
+            _ => error,
+        };
+        capture::wait_for_snapshot(&session.frontend, table.id, cancel).await.map_err(hide)?;
     }
     if !tables.is_empty() {
         // The last rows of a snapshot can be read after the next barrier.

@@ -4,7 +4,6 @@ use crate::run::query;
 use crate::session::Session;
 use arrow::array::{Array, ArrayRef, RecordBatch};
 use eddyline_protocol::Relation;
-use eddyline_protocol::rights::{Object, Right};
 use eddyline_serving::Cancel;
 use eddyline_serving::reader::RelationReader;
 use eddyline_types::{Epoch, Error, Result, SqlState};
@@ -27,9 +26,7 @@ pub fn has_lookup(relation: &Relation) -> bool {
 }
 
 fn check_readable(session: &Session, relation: &Relation) -> Result<()> {
-    let catalog = session.catalog();
-    let may = |right, object: &Object| catalog.may(session.user(), right, object);
-    if may(Right::Usage, &Object::Schema(relation.schema_name.clone())) && may(Right::Select, &Object::Relation(relation.id)) {
+    if session.catalog().may_select(session.user(), relation) {
         return Ok(());
     }
     let message = format!("permission denied for {} {}", relation.kind.name(), relation.name);

@@ -21,7 +21,7 @@ pub mod store;
 mod vectors;
 
 use crate::ddl;
-use crate::outcome::{Outcome, Tag};
+use crate::outcome::{Notice, Outcome, Tag};
 use crate::prepared::{Binder, Prepared};
 use crate::session::Session;
 use crate::write::{commit, compound, statement};
@@ -78,7 +78,8 @@ pub(crate) async fn run(session: &mut Session, prepared: &Prepared, parameters: 
         let bound = prepared.current_plan(session)?;
         done = run_bound(session, &bound, parameters, cancel).await;
     }
-    done
+    let ignored = prepared.statement.parsed().ignored_options();
+    done.map(|outcome| outcome.with_notices(ignored.into_iter().map(|message| Notice::warning("01000", message))))
 }
 
 async fn run_bound(session: &mut Session, bound: &Bound, parameters: &[ArrayRef], cancel: &Cancel) -> Result<Outcome> {
@@ -223,9 +224,8 @@ pub(crate) fn dispatch<'a>(
             Bound::SetVariable { name, value, local: false } if settings::opts_out_of_transactions(session, name) => {
                 let done = settings::set(session, name, value.as_deref(), false)?;
                 Box::pin(commit::end_block(session, cancel)).await?;
-                Ok(done.with_notices([crate::outcome::Notice::notice(
-                    "the transaction block has ended: each statement commits by itself, as in RisingWave",
-                )]))
+                Ok(done
+                    .with_notices([Notice::notice("the transaction block has ended: each statement commits by itself, as in RisingWave")]))
             }
             Bound::SetVariable { name, value, local } => settings::set(session, name, value.as_deref(), *local),
             Bound::ShowVariable { name } => settings::show(session, name),

@@ -110,12 +110,14 @@ async fn commit(
     cancel: &Cancel,
 ) -> Result<Option<Epoch>> {
     let (created, exclusive) = (transaction.created.clone(), transaction.exclusive.clone());
+    let watermark = transaction.watermark;
     let (mut rows, locks) = transaction.into_writes();
     if rows.tables().any(|table| !draft.relations.contains_key(&table) || draft.staged.contains_key(&table)) {
         return Err(Error::user(SqlState::UNDEFINED_TABLE, "the table was dropped meanwhile"));
     }
     rows.fit(draft)?;
     let (unseen, mut rows): (TableChanges, TableChanges) = rows.into_dml()?.into_iter().partition(|(table, _)| created.contains(table));
+    rows.iter_mut().for_each(|(_, changes)| changes.watermark = watermark);
     if changes.is_empty() {
         return if rows.is_empty() { Ok(None) } else { apply(session, rows, locks, true, cancel).await.map(Some) };
     }
@@ -273,7 +275,7 @@ fn with_cause(session: &Session, jobs: &BTreeSet<JobId>, error: Error) -> Error 
     if error.detail().is_some() || error.kind() == ErrorKind::User {
         return error;
     }
-    match jobs.iter().find_map(|job| session.frontend.trouble(*job)) {
+    match jobs.iter().find_map(|job| session.frontend.trouble(*job, session.user())) {
         Some(reason) if error.kind() == ErrorKind::Cancelled => error.with_detail(format!("What keeps it: {reason}")),
         Some(reason) => error.with_detail(reason),
         None => error,

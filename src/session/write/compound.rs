@@ -7,7 +7,6 @@ use crate::run::query;
 use crate::session::Session;
 use arrow::array::{ArrayRef, RecordBatch};
 use eddyline_expr::bound::BoundQuery;
-use eddyline_protocol::constraint::OnDuplicate;
 use eddyline_protocol::control::DmlChanges;
 use eddyline_serving::query::with_results;
 use eddyline_serving::write::conflict::{self, Insertion};
@@ -51,15 +50,16 @@ impl StepRunner<'_> {
         let (table, rows) = (point.relation(step.relation)?.0, &serving.new_rows(point, &request).await?);
         let arbiters = statement::arbiters(point.catalog(), &table, step.conflict.as_ref())?;
         let (on_conflict, on_duplicate) = (statement::on_conflict(step.conflict.as_ref(), &arbiters), session.on_duplicate(&table));
-        let insertion = Insertion { table: table.id, rows, on_conflict, on_duplicate, parameters, returning: request.returning, cancel };
+        let may_replace = session.may_replace(&table);
+        let insertion =
+            Insertion { table: table.id, rows, on_conflict, on_duplicate, may_replace, parameters, returning: request.returning, cancel };
         conflict::resolve(point, insertion).await
     }
 }
 
 /// Whether a step is an INSERT whose result depends on the rows that are there.
 fn reads_existing(session: &Session, step: &Dml) -> bool {
-    let has_policy =
-        || session.view.stored().relations.get(&step.relation).is_some_and(|t| session.on_duplicate(t) != OnDuplicate::Overwrite);
+    let has_policy = || session.view.stored().relations.get(&step.relation).is_some_and(|t| !session.overwrites(t));
     step.kind == DmlKind::Insert && (step.conflict.is_some() || has_policy())
 }
 

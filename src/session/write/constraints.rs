@@ -12,6 +12,7 @@ use eddyline_expr::CompiledExpr;
 use eddyline_expr::assignment::assign;
 use eddyline_protocol::constraint::{Deferral, ReferentialAction};
 use eddyline_protocol::control::DmlChanges;
+use eddyline_protocol::rights::{Object, Right};
 use eddyline_protocol::{Catalog, ColumnDef, Relation};
 use eddyline_serving::reader::RelationReader;
 use eddyline_serving::write::constraints::{Reference, check_rows, check_unique};
@@ -57,12 +58,24 @@ impl Check {
 
     async fn run(&self, session: &Session) -> Result<()> {
         let point = query::latest(session, &self.tables())?;
-        match &self.kind {
+        // The table whose key values a violation shows.
+        let shown = self.tables()[usize::from(matches!(self.kind, CheckKind::Referenced(_)))];
+        let checked = match &self.kind {
             CheckKind::Unique(spec) => check_unique(&point, spec, &self.name, &self.values).await,
             CheckKind::Referencing(reference) => reference.refuse_missing(&reference.orphans(&point, &self.values).await?),
             CheckKind::Referenced(reference) => reference.refuse_referenced(&reference.orphans(&point, &self.values).await?),
-        }
+        };
+        checked.map_err(|error| without_values(session, shown, error))
     }
+}
+
+/// As in PostgreSQL, a violation shows the values of a table's row only to a user with SELECT on that table.
+fn without_values(session: &Session, table: ObjectId, error: Error) -> Error {
+    if !error.sqlstate().0.starts_with("23") || session.view.stored().may(session.user(), Right::Select, &Object::Relation(table)) {
+        return error;
+    }
+    let bare = Error::new(error.kind(), error.sqlstate(), error.message());
+    error.object().cloned().into_iter().fold(bare, Error::with_object)
 }
 
 impl Deferred {
@@ -139,7 +152,9 @@ pub(crate) async fn collect_enforced(session: &mut Session, changes: Vec<(Arc<Re
         statement.collect(session, table, changes).await?;
     }
     while let Some(action) = statement.actions.pop_front() {
-        let changes = action.changes(session, cancel).await?;
+        let Reference { parent, child, .. } = &*action.reference;
+        let changes = action.changes(session, cancel).await;
+        let changes = changes.map_err(|error| without_values(session, parent.id, without_values(session, child.id, error)))?;
         statement.collect(session, &action.reference.child, &changes).await?;
     }
     for check in statement.checks.into_iter().filter(|check| !check.values.bytes.is_empty()) {
@@ -223,7 +238,8 @@ impl Enforcement<'_> {
     ) -> Result<()> {
         let point = query::latest(session, &[table.id])?;
         let rows = self.cancel.race(RowImages::of(&point, table, changes)).await?;
-        table.rules.checks.iter().try_for_each(|check| check_rows(table, check, &rows.new))?;
+        let checked = table.rules.checks.iter().try_for_each(|check| check_rows(table, check, &rows.new));
+        checked.map_err(|error| without_values(session, table.id, error))?;
         for (index, of) in catalog.unique_indexes(table.id) {
             let spec = KeySpec::of_index(index.id, of);
             let (removed, values) = rows.changed(&spec.values(&rows.old)?, &spec.values(&rows.new)?)?;

@@ -9,6 +9,7 @@ use arrow::array::{ArrayRef, BinaryArray, RecordBatch};
 use eddyline_env::clock;
 use eddyline_protocol::constraint::OnDuplicate;
 use eddyline_protocol::control::{DmlChanges, DmlKind};
+use eddyline_protocol::rights::{Object, Right};
 use eddyline_protocol::{Catalog, Relation};
 use eddyline_serving::write::conflict::{self, Insertion, OnConflict};
 use eddyline_serving::write::keys::KeySpec;
@@ -74,12 +75,14 @@ async fn run_once(session: &mut Session, dml: &Dml, parameters: &[ArrayRef], can
         if let Some(short) = &dml.short {
             request.short = Some((short.read.as_ref().map(|lookup| query::read_of(lookup, parameters)).transpose()?, &*short.exprs));
         }
-        let on_duplicate = session.on_duplicate(&relation);
-        let done = if dml.kind == DmlKind::Insert && (dml.conflict.is_some() || on_duplicate != OnDuplicate::Overwrite) {
+        let done = if dml.kind == DmlKind::Insert && (dml.conflict.is_some() || !session.overwrites(&relation)) {
+            let on_duplicate = session.on_duplicate(&relation);
+            let may_replace = session.may_replace(&relation);
             let rows = cancel.race(serving.new_rows(&point, &request)).await?;
             let arbiters = arbiters(point.catalog(), &relation, dml.conflict.as_ref())?;
             let (on_conflict, returning) = (on_conflict(dml.conflict.as_ref(), &arbiters), request.returning);
-            let insertion = Insertion { table: relation.id, rows: &rows, on_conflict, on_duplicate, parameters, returning, cancel };
+            let insertion =
+                Insertion { table: relation.id, rows: &rows, on_conflict, on_duplicate, may_replace, parameters, returning, cancel };
             Box::pin(resolve(session, &relation, insertion, &mut held)).await?
         } else {
             let done = cancel.race(serving.compute_dml(&point, request)).await?;
@@ -132,6 +135,16 @@ impl Session {
         let is_error = table.has_primary_key() && self.variables.get("on_duplicate_key") == Some("error");
         table.rules.on_duplicate.unwrap_or(if is_error { OnDuplicate::Error } else { OnDuplicate::Overwrite })
     }
+
+    /// Whether the user's INSERT may replace a row of a table.
+    pub(crate) fn may_replace(&self, table: &Relation) -> bool {
+        !table.has_primary_key() || self.view.stored().may(self.user(), Right::Update, &Object::Relation(table.id))
+    }
+
+    /// Whether an INSERT into a table need not read the stored rows.
+    pub(crate) fn overwrites(&self, table: &Relation) -> bool {
+        self.on_duplicate(table) == OnDuplicate::Overwrite && self.may_replace(table)
+    }
 }
 
 /// The keys of an ON CONFLICT clause.
@@ -181,24 +194,43 @@ pub(crate) async fn insert(
     rows: RecordBatch,
     cancel: &Cancel,
 ) -> Result<(u64, Option<Epoch>)> {
-    match insert_once(session, table, &rows, cancel).await {
-        Err(error) if is_moved(&error) && !session.transaction.is_open() => insert_once(session, table, &rows, cancel).await,
+    let may_replace = session.may_replace(table);
+    insert_for(session, table, rows, may_replace, cancel).await
+}
+
+/// The same on behalf of another role, which `may_replace` stored rows or not.
+pub(crate) async fn insert_for(
+    session: &mut Session,
+    table: &Arc<Relation>,
+    rows: RecordBatch,
+    may_replace: bool,
+    cancel: &Cancel,
+) -> Result<(u64, Option<Epoch>)> {
+    match insert_once(session, table, &rows, may_replace, cancel).await {
+        Err(error) if is_moved(&error) && !session.transaction.is_open() => insert_once(session, table, &rows, may_replace, cancel).await,
         done => done,
     }
 }
 
-async fn insert_once(session: &mut Session, table: &Arc<Relation>, rows: &RecordBatch, cancel: &Cancel) -> Result<(u64, Option<Epoch>)> {
+async fn insert_once(
+    session: &mut Session,
+    table: &Arc<Relation>,
+    rows: &RecordBatch,
+    may_replace: bool,
+    cancel: &Cancel,
+) -> Result<(u64, Option<Epoch>)> {
     if isolation::has_snapshot(session) {
         query::pin(session, &[table.id], cancel).await?;
     }
     let (mut held, on_duplicate) = (locks::none(session), session.on_duplicate(table));
-    let done = if on_duplicate == OnDuplicate::Overwrite {
+    let done = if on_duplicate == OnDuplicate::Overwrite && (may_replace || !table.has_primary_key()) {
         let done = from_rows(table, DmlKind::Insert, rows.clone(), None, cancel)?;
         let keys = touched(table, &query::latest(session, &[table.id])?.relation(table.id)?.1, &done.changes)?;
         lock_written(session, &mut held, table.id, keys.as_ref(), DmlKind::Insert, cancel).await?;
         done
     } else {
-        let insertion = Insertion { table: table.id, rows, on_conflict: None, on_duplicate, parameters: &[], returning: None, cancel };
+        let insertion =
+            Insertion { table: table.id, rows, on_conflict: None, on_duplicate, may_replace, parameters: &[], returning: None, cancel };
         resolve(session, table, insertion, &mut held).await?
     };
     Ok((done.affected, write(session, table, done.changes, held, cancel).await?))

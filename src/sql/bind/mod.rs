@@ -9,9 +9,11 @@ mod declared;
 mod dml;
 pub(crate) mod expr;
 mod names;
+mod options;
 mod output;
 mod query;
 mod rights;
+mod stored_names;
 mod types;
 mod utility;
 
@@ -22,6 +24,7 @@ pub(crate) use dml::parse_expr as parse_stored_expr;
 pub(crate) use expr::{check_collation, pack, unpack};
 pub(crate) use output::shown;
 pub(crate) use query::{Planned, plans};
+use stored_names::Dependencies;
 
 use crate::parse::{CreateTree, Positions, Tree, on_big_stack};
 use crate::statement::{BindContext, Bound, Parsed};
@@ -41,6 +44,25 @@ pub fn bind(parsed: &Parsed, context: &BindContext<'_>, types: &[Option<DataType
     on_big_stack(|| Binder::new(parsed, context, types, false).bind())
 }
 
+impl BindContext<'_> {
+    /// Binds the definition of a relation that is rebuilt. Its names mean what they meant in the catalog `before`.
+    pub fn rebind(
+        &self,
+        definition: &Parsed,
+        relation: &eddyline_protocol::Relation,
+        before: &eddyline_protocol::Catalog,
+    ) -> Result<Bound> {
+        on_big_stack(|| {
+            let mut definition = definition.clone();
+            if let Tree::CreateView(view) = &mut definition.tree {
+                // Another view of its name may be on the search path.
+                view.or_replace = false;
+            }
+            Binder { dependencies: Dependencies::of(relation, before), ..Binder::new(&definition, self, &[], false) }.bind()
+        })
+    }
+}
+
 /// Binds one statement.
 pub(crate) struct Binder<'a> {
     pub(crate) parsed: &'a Parsed,
@@ -56,6 +78,10 @@ pub(crate) struct Binder<'a> {
     locking: RefCell<Vec<sqlparser::ast::Query>>,
     /// The view whose query this is: it knows tables as they were when it was created.
     viewing: Option<eddyline_types::ObjectId>,
+    /// What unqualified names mean in the stored definition that is being bound.
+    dependencies: Dependencies,
+    /// The user of the statement. Inside a view, `context.user` is the view's owner.
+    invoker: &'a str,
     /// Views that are being expanded, to a limit.
     expanding: usize,
     /// The time zone of the session or view; `None`: UTC.
@@ -73,6 +99,8 @@ impl<'a> Binder<'a> {
             bare: std::cell::Cell::default(),
             locking: RefCell::default(),
             viewing: None,
+            dependencies: Dependencies::default(),
+            invoker: context.user,
             expanding: 0,
             zone: context.settings.get("timezone").and_then(|setting| eddyline_types::time_zone::label(setting)),
         }

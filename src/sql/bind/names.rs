@@ -40,11 +40,16 @@ impl Binder<'_> {
         }
     }
 
+    /// The schemas in which an unqualified name is looked up, in order.
+    pub(crate) fn lookup_order(&self, name: &str) -> Vec<&str> {
+        self.dependencies.lookup_order(name, self.context.search_path)
+    }
+
     /// The user relation of a name.
     pub(crate) fn find(&self, name: &Qualified) -> Option<&Arc<Relation>> {
         match &name.schema {
             Some(schema) => self.context.catalog.find(self.schema_named(schema), &name.name),
-            None => self.context.search_path.iter().find_map(|s| self.context.catalog.find(s, &name.name)),
+            None => self.lookup_order(&name.name).into_iter().find_map(|s| self.context.catalog.find(s, &name.name)),
         }
     }
 

@@ -6,13 +6,11 @@
 use crate::bind::Binder;
 use crate::bind::ddl::functions;
 use crate::bind::ddl::roles::role_name;
-use crate::bind::query::plans;
 use crate::parse::{Objects, RightsTree};
 use crate::statement::{Bound, CreateRelation, Ddl, DdlStep, Dml, DmlKind, Locking, NEW_RELATION};
-use datafusion::common::ScalarValue;
-use datafusion::logical_expr::{Expr, LogicalPlan, lit};
 use eddyline_protocol::RelationKind;
 use eddyline_protocol::catalog::CatalogChange;
+use eddyline_protocol::database::DEFAULT_DATABASE;
 use eddyline_protocol::rights::{Later, Object, Right};
 use eddyline_protocol::role::RoleOptions;
 use eddyline_types::{Error, ObjectId, Result, SqlState};
@@ -47,7 +45,8 @@ impl Binder<'_> {
     /// `table orders`, and as GRANT names it.
     fn shown_object(&self, object: &Object) -> (String, String) {
         match object {
-            Object::Database => (format!("database {}", self.context.database), format!("DATABASE {}", self.context.database)),
+            Object::Database => (format!("database {DEFAULT_DATABASE}"), format!("DATABASE {DEFAULT_DATABASE}")),
+            Object::CreatedDatabase(name) => (format!("database {name}"), format!("DATABASE {name}")),
             Object::Schema(name) => (format!("schema {name}"), format!("SCHEMA {name}")),
             Object::Secret(name) => (format!("secret {name}"), format!("SECRET {name}")),
             Object::Connection(name) => (format!("connection {name}"), format!("CONNECTION {name}")),
@@ -65,22 +64,9 @@ impl Binder<'_> {
         self.context.catalog.is_superuser(self.context.user)
     }
 
-    /// What a user may see of a table of the system: statements and undecodable rows of others are not his business.
-    pub(super) fn own_rows(&self, name: &str, source: LogicalPlan) -> Result<LogicalPlan> {
-        let catalog = self.context.catalog;
-        let strings = |names: Vec<&str>| names.into_iter().map(lit).collect();
-        let (column, own) = match name {
-            _ if self.is_superuser() => return Ok(source),
-            "errors" => {
-                let own = catalog.relations.keys().filter(|id| catalog.owns(self.context.user, &Object::Relation(**id)));
-                ("job", own.map(|id| lit(ScalarValue::Int32(Some(id.0 as i32)))).collect())
-            }
-            "sessions" | "audit" | "tokens" => ("user", strings(catalog.roles_of(self.context.user).into_iter().collect())),
-            "pg_stat_activity" => ("usename", strings(catalog.roles_of(self.context.user).into_iter().collect())),
-            _ => return Ok(source),
-        };
-        let column = source.schema().qualified_field_with_unqualified_name(column).map_err(|e| self.failure(e))?.into();
-        plans::filter(source, Some(Expr::Column(column).in_list(own, false)))
+    /// The session's database, as privileges name it.
+    pub(super) fn database(&self) -> Object {
+        self.context.catalog.database_object(self.context.database)
     }
 }
 
@@ -99,7 +85,7 @@ pub(super) fn check(binder: &Binder<'_>, bound: &Bound) -> Result<()> {
         Bound::DropDatabase { name, .. } => {
             binder.context.catalog.databases.get(name).map_or(Ok(()), |database| check_member(binder, &database.owner))
         }
-        Bound::SetSecret { replace: false, .. } => binder.allow(Right::Create, &Object::Database),
+        Bound::SetSecret { replace: false, .. } => binder.allow(Right::Create, &binder.database()),
         Bound::SetSecret { name, .. } => own_if_there(binder, Object::Secret(name.clone())),
         Bound::RefreshSchema(relation) => binder.own_relation(relation.id),
         Bound::SetRole(role) => {
@@ -114,7 +100,10 @@ pub(super) fn check(binder: &Binder<'_>, bound: &Bound) -> Result<()> {
             check_locking(binder, &compound.locking)?;
             compound.modifications().try_for_each(|dml| check_dml(binder, dml))
         }
-        Bound::CopyIn(copy) | Bound::InsertRows { into: copy, .. } => binder.allow(Right::Insert, &Object::Relation(copy.relation)),
+        Bound::CopyIn(copy) | Bound::InsertRows { into: copy, .. } => {
+            binder.allow(Right::Insert, &Object::Relation(copy.relation))?;
+            check_numbered(binder, copy.relation, &copy.numbered)
+        }
         Bound::Query(query) | Bound::Declare { query, .. } => check_locking(binder, &query.locking),
         Bound::CancelJobs(jobs) => jobs.iter().try_for_each(|job| own_if_there(binder, Object::Relation(*job))),
         Bound::Follow(follow) => binder.allow(Right::Select, &Object::Relation(follow.relation)),
@@ -166,14 +155,10 @@ fn check_step(binder: &Binder<'_>, step: &DdlStep, ddl: &Ddl) -> Result<()> {
         DdlStep::Change(CatalogChange::SetOwner { object: Object::Schema(schema), owner }) if is_new(schema) => check_member(binder, owner),
         DdlStep::Change(change) => check_change(binder, change),
         DdlStep::Clear(dml) => check_dml(binder, dml),
+        DdlStep::Fill(dml) => check_numbered(binder, dml.relation, &dml.numbered),
         DdlStep::Replace(replace) => replace.relations.first().map_or(Ok(()), |old| binder.own_relation(*old)),
         // Their relations were checked when they were looked up, or with the step that they serve.
-        DdlStep::Lock(_)
-        | DdlStep::Drop { .. }
-        | DdlStep::Load(_)
-        | DdlStep::Fill(_)
-        | DdlStep::Validate { .. }
-        | DdlStep::DropAtCommit => Ok(()),
+        DdlStep::Lock(_) | DdlStep::Drop { .. } | DdlStep::Load(_) | DdlStep::Validate { .. } | DdlStep::DropAtCommit => Ok(()),
     }
 }
 
@@ -184,7 +169,7 @@ fn own_if_there(binder: &Binder<'_>, object: Object) -> Result<()> {
 
 fn check_change(binder: &Binder<'_>, change: &CatalogChange) -> Result<()> {
     match change {
-        CatalogChange::CreateSchema(name) if name == binder.context.temporary => binder.allow(Right::Temporary, &Object::Database),
+        CatalogChange::CreateSchema(name) if name == binder.context.temporary => binder.allow(Right::Temporary, &binder.database()),
         CatalogChange::Comment { relation: NEW_RELATION, .. } => Ok(()),
         CatalogChange::CreateDatabase { .. } => only_superusers("create databases"),
         CatalogChange::Batch(_)
@@ -195,7 +180,7 @@ fn check_change(binder: &Binder<'_>, change: &CatalogChange) -> Result<()> {
         | CatalogChange::Discard { .. }
         | CatalogChange::DropDatabase(_)
         | CatalogChange::Notify(_) => Err(Error::internal("no statement is bound to this change")),
-        CatalogChange::CreateSchema(_) | CatalogChange::CreateConnection(..) => binder.allow(Right::Create, &Object::Database),
+        CatalogChange::CreateSchema(_) | CatalogChange::CreateConnection(..) => binder.allow(Right::Create, &binder.database()),
         CatalogChange::DropSchema(name) => own_if_there(binder, Object::Schema(name.clone())),
         CatalogChange::SetSecret(name, ..) | CatalogChange::DropSecret(name) => own_if_there(binder, Object::Secret(name.clone())),
         CatalogChange::DropConnection(name) => own_if_there(binder, Object::Connection(name.clone())),
@@ -205,6 +190,7 @@ fn check_change(binder: &Binder<'_>, change: &CatalogChange) -> Result<()> {
         | CatalogChange::AddLabel { relation, .. }
         | CatalogChange::Comment { relation, .. }
         | CatalogChange::SetCursor { relation, .. }
+        | CatalogChange::AdvanceCursor { relation, .. }
         | CatalogChange::SetParallelism { relation, .. } => binder.own_relation(*relation),
         CatalogChange::SetIncomplete { source, .. } => binder.own_relation(*source),
         CatalogChange::Swap { pairs } => pairs.iter().try_for_each(|(old, _)| binder.own_relation(*old)),
@@ -233,6 +219,14 @@ fn check_member(binder: &Binder<'_>, role: &str) -> Result<()> {
     Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, format!("must be member of role \"{role}\"")))
 }
 
+/// The sequences that the DEFAULTs of a table take numbers from. One that the statement creates is not in the catalog yet.
+fn check_numbered(binder: &Binder<'_>, table: ObjectId, numbered: &[(usize, ObjectId)]) -> Result<()> {
+    let catalog = binder.context.catalog;
+    let sequences = numbered.iter().map(|(_, sequence)| *sequence).filter(|sequence| catalog.relations.contains_key(sequence));
+    let mut denied = sequences.filter(|sequence| !catalog.may_number(binder.context.user, table, *sequence));
+    denied.try_for_each(|sequence| binder.allow(Right::Usage, &Object::Relation(sequence)))
+}
+
 fn check_dml(binder: &Binder<'_>, dml: &Dml) -> Result<()> {
     check_locking(binder, &dml.locking)?;
     let table = Object::Relation(dml.relation);
@@ -242,6 +236,7 @@ fn check_dml(binder: &Binder<'_>, dml: &Dml) -> Result<()> {
         DmlKind::Delete => Right::Delete,
     };
     binder.allow(right, &table)?;
+    check_numbered(binder, dml.relation, &dml.numbered)?;
     if dml.conflict.as_ref().is_some_and(|conflict| conflict.update.is_some()) {
         binder.allow(Right::Update, &table)?;
     }
@@ -288,9 +283,12 @@ pub(super) fn bind_rights(binder: &Binder<'_>, tree: &RightsTree) -> Result<Boun
             }
             let owners = if owners.is_empty() { vec![binder.context.user.to_owned()] } else { owners.iter().map(role).collect() };
             let schemas = if schemas.is_empty() { vec![None] } else { schemas.iter().cloned().map(Some).collect() };
-            let on =
-                |owner: &String| schemas.iter().map(|schema| Later { owner: owner.clone(), schema: schema.clone(), kind: *kind }).collect();
-            let on = owners.iter().flat_map(|owner| -> Vec<Later> { on(owner) }).collect();
+            let scope = binder.context.catalog.privilege_scope(binder.context.database);
+            let entry = |owner: &String, schema: &Option<String>| {
+                let database = scope.clone().filter(|_| schema.is_none());
+                Later { owner: owner.clone(), schema: schema.clone(), kind: *kind, database }
+            };
+            let on = owners.iter().flat_map(|owner| schemas.iter().map(move |schema| entry(owner, schema))).collect();
             let (rights, roles) = (rights.clone().unwrap_or_else(|| there.to_vec()), roles.iter().map(role).collect());
             change(CatalogChange::GrantLater { is_given: *is_given, on, rights, roles }, "ALTER DEFAULT PRIVILEGES")
         }
@@ -332,7 +330,7 @@ fn objects(binder: &Binder<'_>, named: &Objects) -> Result<Vec<Object>> {
         Objects::Connections(names) => names.iter().map(|name| there(Object::Connection(name.clone()))).collect(),
         Objects::Databases(names) => match names.iter().find(|name| !catalog.has_database(name)) {
             Some(other) => Err(Error::user(SqlState::INVALID_CATALOG_NAME, format!("database \"{other}\" does not exist"))),
-            None => Ok(vec![Object::Database]),
+            None => Ok(names.iter().map(|name| catalog.database_object(name)).collect()),
         },
     }
 }

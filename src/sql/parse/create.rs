@@ -104,6 +104,8 @@ pub(crate) struct CreateViewTree {
     /// EMIT ON WINDOW CLOSE.
     pub emits_on_close: bool,
     pub zone: Option<String>,
+    /// The other options of WITH.
+    pub options: BTreeMap<String, String>,
     /// The byte of the statement's text at which the list of options starts, or would.
     pub options_at: usize,
 }
@@ -172,7 +174,8 @@ fn parse_view(c: &mut Cursor<'_>, materialized: bool) -> Result<CreateViewTree> 
     let name = c.object_name()?;
     let columns = if c.at(&Token::LParen) { name_list(c)? } else { Vec::new() };
     let (has_options, options_at) = (c.eat_words(&["with"]), c.byte() - c.byte_range().0);
-    let zone = if has_options { options(c)?.remove("timezone") } else { None };
+    let mut options = if has_options { option_list(c, true)? } else { BTreeMap::new() };
+    let zone = options.remove("timezone");
     c.expect_words(&["as"])?;
     let (query, query_text) = parse_query(c)?;
     if !materialized && c.at_words(&EMIT_ON_CLOSE) {
@@ -196,6 +199,7 @@ fn parse_view(c: &mut Cursor<'_>, materialized: bool) -> Result<CreateViewTree> 
         query_text,
         emits_on_close,
         zone,
+        options,
         options_at,
     })
 }
@@ -541,6 +545,11 @@ pub(super) fn name_list(c: &mut Cursor<'_>) -> Result<Vec<Named>> {
 
 /// `(a.b = 'x', c = 3, d = true, e = SECRET s)`: names in lower case; a name given twice is an error.
 pub(super) fn options(c: &mut Cursor<'_>) -> Result<BTreeMap<String, String>> {
+    option_list(c, false)
+}
+
+/// `takes_flags`: a name without a value is true, as in `WITH (security_barrier)`.
+fn option_list(c: &mut Cursor<'_>, takes_flags: bool) -> Result<BTreeMap<String, String>> {
     c.expect(&Token::LParen)?;
     let mut options = BTreeMap::new();
     if c.eat(&Token::RParen) {
@@ -559,9 +568,13 @@ pub(super) fn options(c: &mut Cursor<'_>) -> Result<BTreeMap<String, String>> {
             name.push('.');
             name.push_str(&c.identifier()?.to_lowercase());
         }
-        c.expect(&Token::Eq)?;
+        let is_flag = takes_flags && (c.at(&Token::Comma) || c.at(&Token::RParen));
+        if !is_flag {
+            c.expect(&Token::Eq)?;
+        }
         let minus = c.eat(&Token::Minus);
         let value = match c.peek().map(|t| &t.token) {
+            _ if is_flag => "true".to_owned(),
             Some(Token::Number(n, _)) => {
                 c.next();
                 n.clone()

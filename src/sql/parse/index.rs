@@ -23,6 +23,8 @@ pub(crate) struct IndexTree {
     pub constraint: Option<Deferral>,
     /// USING and WITH, unless it is a B-tree.
     pub method: Option<(String, BTreeMap<String, String>)>,
+    /// The names of a B-tree's storage parameters.
+    pub ignored: Vec<String>,
 }
 
 /// `column | (expression) [class] [ASC | DESC] [NULLS FIRST | LAST]`.
@@ -66,10 +68,23 @@ pub(super) fn parse_index(c: &mut Cursor<'_>) -> Result<Option<IndexTree>> {
     if method.is_none() && options.keys().any(|name| !matches!(name.as_str(), "fillfactor" | "deduplicate_items")) {
         return Err(c.refuse("this storage parameter of an index"));
     }
+    let ignored = options.keys().filter(|_| method.is_none()).cloned().collect();
     let method = method.map(|method| (method, options));
     let mut predicate = if c.eat_words(&["where"]) { Some(c.sqlparser(|p| p.parse_expr())?) } else { None };
     predicate.iter_mut().try_for_each(check_depth)?;
-    Ok(Some(IndexTree { name, if_not_exists, table, keys, included, predicate, is_unique, are_nulls_equal, constraint: None, method }))
+    Ok(Some(IndexTree {
+        name,
+        if_not_exists,
+        table,
+        keys,
+        included,
+        predicate,
+        is_unique,
+        are_nulls_equal,
+        constraint: None,
+        method,
+        ignored,
+    }))
 }
 
 /// `(key, ..)`.

@@ -98,6 +98,7 @@ pub(super) fn add(binder: &Binder<'_>, table: &mut Relation, tree: &ConstraintTr
                 are_nulls_equal: *are_nulls_equal,
                 constraint: Some(tree.deferral),
                 method: None,
+                ignored: Vec::new(),
             };
             steps.push(DdlStep::CreateIndex(Box::new(index::declared(binder, table, &index, steps)?)));
             return Ok(());

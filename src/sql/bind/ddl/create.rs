@@ -4,9 +4,10 @@ use super::sinks::sink_planned;
 use super::temporary::is_temporary;
 use super::{capture, constraints, objects, sequences};
 use crate::bind::names::{Qualified, SYSTEM_SCHEMAS};
-use crate::bind::{Binder, Planned, dml};
+use crate::bind::options::SEARCH_PATH;
+use crate::bind::{Binder, Dependencies, Planned, dml, stored_names};
 use crate::parse::{ColumnTree, ConstraintKind, CreateTree, CreateViewTree, Tree};
-use crate::statement::{Bound, CreateRelation, Ddl, DdlStep, NEW_RELATION, ROW_ID};
+use crate::statement::{BindContext, Bound, CreateRelation, Ddl, DdlStep, NEW_RELATION, ROW_ID};
 use crate::stream;
 use arrow::datatypes::{DataType, Field};
 use eddyline_protocol::capture::CAPTURED_TABLE;
@@ -69,7 +70,7 @@ impl Binder<'_> {
             key: Vec::new(),
             append_only: false,
             spec: None,
-            definition: super::secrets::definition(kind, &self.text_with_zone()),
+            definition: super::secrets::definition(kind, &self.text_with_options(None)),
             query: None,
             depends_on: Vec::new(),
             table: None,
@@ -275,7 +276,12 @@ pub(super) fn query_columns(planned: &Planned) -> Vec<ColumnDef> {
 /// Plans the query of a view or sink.
 pub(super) fn view_query(binder: &Binder<'_>, query: &Query) -> Result<Planned> {
     let zone = binder.parsed.tree.zone_option().map_or(Ok(binder.zone.clone()), super::zones::label)?;
-    let inner = Binder { zone, ..Binder::new(binder.parsed, &binder.context, &[], true) };
+    let path = match &binder.parsed.tree {
+        Tree::CreateView(view) => view.options.get(SEARCH_PATH).map(|option| stored_names::search_path("", Some(option))),
+        _ => None,
+    };
+    let context = BindContext { search_path: path.as_deref().unwrap_or(binder.context.search_path), ..binder.context };
+    let inner = Binder { zone, dependencies: binder.dependencies.clone(), ..Binder::new(binder.parsed, &context, &[], true) };
     let planned = inner.plan_query(query)?;
     if !planned.parameters.is_empty() {
         return Err(
@@ -303,7 +309,7 @@ pub(crate) fn bind_view(binder: &Binder<'_>, tree: &CreateViewTree) -> Result<Bo
     relation.query = Some(tree.query_text.clone());
     if !tree.materialized {
         relation.columns = query_columns(&planned);
-        relation.depends_on = binder.depends_on();
+        set_dependencies(binder, tree, &mut relation);
         return Ok(created(relation, None, tree.if_not_exists, Vec::new()));
     }
     let types = planned.types.clone();
@@ -316,8 +322,20 @@ pub(crate) fn bind_view(binder: &Binder<'_>, tree: &CreateViewTree) -> Result<Bo
     relation.time.derived = stream.watermarked;
     relation.append_only = stream.append_only;
     relation.table = Some(stream::MAIN_TABLE);
-    relation.depends_on = binder.depends_on();
+    set_dependencies(binder, tree, &mut relation);
     Ok(created(relation, Some(stream.graph), tree.if_not_exists, stream.notices))
+}
+
+/// Records what a view reads. Its definition gets the session's search path if its names need that.
+fn set_dependencies(binder: &Binder<'_>, tree: &CreateViewTree, view: &mut Relation) {
+    view.depends_on = binder.depends_on();
+    let written: Vec<String> =
+        binder.context.search_path.iter().filter(|schema| tree.temporary || !is_temporary(schema)).cloned().collect();
+    let stored = stored_names::search_path(&view.schema_name, None);
+    if !tree.options.contains_key(SEARCH_PATH) && Dependencies::of(view, binder.context.catalog).differ(&written, &stored) {
+        let text = binder.text_with_options(Some((SEARCH_PATH, &stored_names::option_value(&written))));
+        view.definition = super::secrets::definition(view.kind, &text);
+    }
 }
 
 /// As in Postgres, a view that is replaced keeps its columns and may get more.

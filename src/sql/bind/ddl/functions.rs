@@ -200,7 +200,10 @@ pub(crate) fn bind_drop(binder: &Binder<'_>, tree: &ast::DropFunction) -> Result
 impl Binder<'_> {
     /// Functions of a name, those of the first schema that has any first.
     fn functions<'c>(&'c self, schema: Option<&'c str>, name: &'c str) -> impl Iterator<Item = (&'c Arc<Relation>, &'c Function)> {
-        let schemas: Vec<&str> = schema.map_or_else(|| self.context.search_path.iter().map(String::as_str).collect(), |s| vec![s]);
+        let schemas: Vec<&str> = match schema {
+            Some(schema) => vec![schema],
+            None => self.lookup_order(name),
+        };
         let all = self.context.catalog.relations.values();
         let named = all.filter_map(|r| Some((r, r.function.as_ref()?))).filter(move |(_, f)| f.name == name);
         schemas.into_iter().flat_map(move |s| named.clone().filter(move |(r, _)| r.schema_name == s))

@@ -1,6 +1,8 @@
 //! Stored SQL for a reader with another search path: `pg_dump` has none, and needs every name with its schema.
 
 use crate::bind::names::folded;
+use crate::bind::options::ViewOptions;
+use crate::bind::{Dependencies, stored_names};
 use crate::parse::{Tree, fold, parse, walk};
 use eddyline_protocol::catalog::DEFAULT_SCHEMA;
 use eddyline_protocol::{Catalog, Relation, RelationKind};
@@ -45,8 +47,8 @@ fn byte_of(text: &str, at: Location) -> usize {
     line + text[line..].chars().take(at.column as usize - 1).map(char::len_utf8).sum::<usize>()
 }
 
-/// A query or an expression of an object in `schema`. Relations, functions, types and sequences get their schema unless `path` finds them.
-pub fn qualified(text: &str, catalog: &Catalog, schema: &str, path: &[String]) -> String {
+/// A query or an expression of a stored relation. Relations, functions, types and sequences get their schema unless `path` finds them.
+pub fn qualified(text: &str, catalog: &Catalog, of: Option<&Relation>, path: &[String]) -> String {
     let mut tables = TableNames::default();
     for statement in parse(text).unwrap_or_default() {
         if let Tree::Sql(tree) = &statement.tree {
@@ -56,12 +58,15 @@ pub fn qualified(text: &str, catalog: &Catalog, schema: &str, path: &[String]) -
     let mut tokens = Tokenizer::new(&PostgreSqlDialect {}, text).tokenize_with_location().unwrap_or_default();
     tokens.retain(|token| !matches!(token.token, Token::Whitespace(_)));
     let word = |at: usize| tokens.get(at).map(|token| token.token.to_string().to_lowercase()).unwrap_or_default();
-    let written = [schema.to_owned(), DEFAULT_SCHEMA.to_owned()];
+    let option = of.and_then(|of| ViewOptions::of(of).search_path);
+    let written = stored_names::search_path(of.map_or(DEFAULT_SCHEMA, |of| &of.schema_name), option.as_deref());
+    let dependencies = of.map(|of| Dependencies::of(of, catalog)).unwrap_or_default();
     let named = |name: &str, kind: Option<RelationKind>| {
         let is_it = |found: &Relation| {
             found.function.as_ref().map_or(&found.name, |function| &function.name) == name && kind.is_none_or(|kind| kind == found.kind)
         };
-        written.iter().find_map(|schema| catalog.relations.values().find(|found| found.schema_name == *schema && is_it(found)))
+        let in_schema = |schema: &str| catalog.relations.values().find(|found| found.schema_name == schema && is_it(found));
+        dependencies.lookup_order(name, &written).into_iter().find_map(in_schema)
     };
     let mut result = text.to_owned();
     for (at, token) in tokens.iter().enumerate().rev() {

@@ -25,7 +25,7 @@ pub(crate) fn bind_create(binder: &Binder<'_>, name: &SchemaName, if_not_exists:
     let exists = format!("schema \"{name}\" already exists");
     match (binder.schema_exists(&name), if_not_exists) {
         (true, true) => {
-            binder.allow(Right::Create, &Object::Database)?;
+            binder.allow(Right::Create, &binder.database())?;
             Ok(Ddl { notices: vec![format!("{exists}, skipping")], ..Ddl::new("CREATE SCHEMA", Vec::new()) }.into())
         }
         (true, false) => Err(Error::user(SqlState::DUPLICATE_SCHEMA, exists)),

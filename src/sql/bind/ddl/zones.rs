@@ -12,16 +12,19 @@ pub(super) fn label(option: &str) -> Result<Option<Arc<str>>> {
 }
 
 impl Binder<'_> {
-    /// The statement's text, with the session's zone as an option if it needs one.
-    pub(super) fn text_with_zone(&self) -> String {
+    /// The statement's text, with the session's zone as an option if it needs one, and with a further option.
+    pub(super) fn text_with_options(&self, further: Option<(&str, &str)>) -> String {
         let mut text = self.parsed.text.clone();
         let place = match &self.parsed.tree {
             Tree::CreateView(view) => Some(view.options_at),
             Tree::Create(sink) => sink.options_at,
             _ => None,
         };
-        if let (Some(zone), Some(at), None) = (&self.zone, place, self.parsed.tree.zone_option()) {
-            let option = format!("timezone = '{}'", zone.trim_start_matches(':').replace('\'', "''"));
+        let zone = self.zone.as_ref().filter(|_| self.parsed.tree.zone_option().is_none());
+        let options = zone.map(|zone| ("timezone", zone.trim_start_matches(':'))).into_iter().chain(further);
+        let options: Vec<String> = options.map(|(name, value)| format!("{name} = '{}'", value.replace('\'', "''"))).collect();
+        if let Some(at) = place.filter(|_| !options.is_empty()) {
+            let option = options.join(", ");
             let (skip, added) = if text[at..].starts_with('(') { (1, format!("{option}, ")) } else { (0, format!("WITH ({option}) ")) };
             text.insert_str(at + skip, &added);
         }

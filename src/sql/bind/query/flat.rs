@@ -4,7 +4,7 @@ use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, JoinType, NullEquality};
 use datafusion::logical_expr::utils::split_conjunction_owned;
 use datafusion::logical_expr::{Expr, Join, LogicalPlan, SortExpr, Volatility};
-use eddyline_expr::bound::RelationSource;
+use eddyline_expr::bound::{RelationSource, SECURITY_BARRIER};
 use eddyline_expr::walk::Walk;
 use eddyline_protocol::{Catalog, Relation};
 
@@ -70,6 +70,8 @@ impl<'c> FlatQuery<'c> {
     /// Takes a plan in, and gives the values of its columns.
     fn columns(&mut self, plan: &LogicalPlan, catalog: &'c Catalog, level: Level) -> Option<Vec<Expr>> {
         match plan {
+            // Its conditions would be evaluated together with those above it.
+            LogicalPlan::SubqueryAlias(alias) if alias.alias.table() == SECURITY_BARRIER => None,
             LogicalPlan::SubqueryAlias(alias) => self.columns(&alias.input, catalog, level),
             LogicalPlan::Projection(projection) => {
                 let input = self.columns(&projection.input, catalog, level)?;

@@ -2,19 +2,19 @@
 
 use super::scope::{FromItem, NameScope, RangeVariable, ScopeColumn};
 use super::{OrderSource, QueryBinder, RowOrder, RowSet, parse_query, plans, refuse, unsupported};
-use crate::bind::Binder;
 use crate::bind::expr::{Flavor, Typed};
 use crate::bind::names::{Qualified, folded};
+use crate::bind::options::ViewOptions;
 use crate::bind::utility::verify::DEFINITION;
+use crate::bind::{Binder, Dependencies, stored_names};
 use arrow::datatypes::DataType;
 use datafusion::common::TableReference;
 use datafusion::common::tree_node::Transformed;
-use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, TableScan, TableSource};
-use eddyline_expr::bound::RelationSource;
+use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, SubqueryAlias, TableScan, TableSource};
+use eddyline_expr::bound::{RelationSource, SECURITY_BARRIER};
 use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::pg_types;
 use eddyline_expr::walk::{Walk, WalkPlan};
-use eddyline_protocol::catalog::DEFAULT_SCHEMA;
 use eddyline_protocol::rights::{Object, Right};
 use eddyline_protocol::{Relation, RelationKind};
 use eddyline_types::{Error, Result, SqlState};
@@ -29,6 +29,15 @@ const VECTORS: [&str; 5] = ["indkey", "indclass", "indoption", "indcollation", "
 pub(crate) fn scan(name: &str, source: Arc<dyn TableSource>) -> Result<RowSet> {
     let plan = LogicalPlanBuilder::scan(TableReference::bare(name), source, None).and_then(|b| b.build()).map_err(from_datafusion)?;
     Ok(RowSet { columns: ScopeColumn::all(plan.schema()), plan, order: RowOrder::default() })
+}
+
+/// The same columns, from a subquery that the optimizer pushes only leakproof conditions into.
+fn behind_barrier(plan: LogicalPlan) -> Result<LogicalPlan> {
+    let columns = plan.schema().columns();
+    let barrier = LogicalPlan::SubqueryAlias(SubqueryAlias::try_new(Arc::new(plan), SECURITY_BARRIER).map_err(from_datafusion)?);
+    let restored =
+        plans::columns(&barrier).into_iter().zip(columns).map(|(value, column)| value.alias_qualified(column.relation, column.name));
+    plans::project(barrier, restored.collect())
 }
 
 /// Applies the column names of an alias.
@@ -117,6 +126,7 @@ impl QueryBinder<'_> {
         }
         let defined = name.name.strip_suffix(DEFINITION);
         if let Some(view) = defined.and_then(|view| binder.find(&Qualified { schema: name.schema.clone(), name: view.to_owned() })) {
+            binder.allow(Right::Usage, &Object::Schema(view.schema_name.clone()))?;
             binder.allow(Right::Select, &Object::Relation(view.id))?;
             return Ok(FromItem::named(self.view(view)?, &view.name));
         }
@@ -164,7 +174,6 @@ impl QueryBinder<'_> {
         }
         self.inference.reads_catalog = true;
         let mut rows = scan(&self.fresh(&name.name).name, source)?;
-        rows.plan = self.binder.own_rows(&name.name, rows.plan)?;
         for column in rows.columns.iter_mut().filter(|column| VECTORS.contains(&column.name.as_str()) && column.ty.is_nested()) {
             column.flavor = Flavor::Vector;
         }
@@ -182,12 +191,16 @@ impl QueryBinder<'_> {
             return Err(Error::user(SqlState::STATEMENT_TOO_COMPLEX, format!("views are nested more than {MAX_VIEW_DEPTH} deep")));
         }
         let query = parse_query(view.query.as_deref().unwrap_or_default())?;
-        let (path, mut context) = ([view.schema_name.clone(), DEFAULT_SCHEMA.to_owned()], outer.context);
+        let options = ViewOptions::of(view);
+        let path = stored_names::search_path(&view.schema_name, options.search_path.as_deref());
+        let mut context = outer.context;
         context.search_path = &path;
-        if !context.catalog.is_superuser(context.user) {
-            context.user = &view.owner;
-        }
+        // A superuser's own query shows nothing to the owner, whose privileges therefore do not limit it.
+        let is_unrestricted = !outer.for_view && context.catalog.is_superuser(outer.invoker);
+        context.user = if options.is_security_invoker || is_unrestricted { outer.invoker } else { context.catalog.acting_owner(view) };
         let mut inner = Binder::new(outer.parsed, &context, &[], outer.for_view);
+        inner.invoker = outer.invoker;
+        inner.dependencies = Dependencies::of(view, context.catalog);
         (inner.expanding, inner.viewing, inner.zone) = (outer.expanding + 1, Some(view.id), outer.zone_of(view)?);
         let mut rows =
             QueryBinder::new(&inner, self.inference).query(&query).map_err(|e| e.context(format!("in view \"{}\"", view.name)))?;
@@ -197,6 +210,9 @@ impl QueryBinder<'_> {
             return Err(Error::user(SqlState::UNDEFINED_COLUMN, format!("the query of view \"{}\" has lost columns", view.name)));
         }
         rows.columns = rows.columns.into_iter().zip(names).map(|(column, name)| ScopeColumn { name: name.clone(), ..column }).collect();
+        if options.is_security_barrier {
+            rows.plan = behind_barrier(rows.plan)?;
+        }
         Ok(rows)
     }
 

@@ -1,0 +1,113 @@
+//! The options of views and tables: those that a stored view is read by, and warnings for those that have no effect.
+
+use crate::parse::{CreateViewTree, ObjectTree, Tree, parse};
+use crate::statement::Parsed;
+use eddyline_protocol::{Relation, RelationKind};
+use sqlparser::ast::{FunctionSecurity, Statement};
+
+const SECURITY_BARRIER: &str = "security_barrier";
+const SECURITY_INVOKER: &str = "security_invoker";
+pub(super) const SEARCH_PATH: &str = "search_path";
+
+/// What the WITH of a view says, beside its time zone.
+#[derive(Default)]
+pub(crate) struct ViewOptions {
+    /// Its relations are read with the privileges of whoever reads the view.
+    pub is_security_invoker: bool,
+    /// Conditions of its readers see only the rows that it returns.
+    pub is_security_barrier: bool,
+    /// See [`super::stored_names`].
+    pub search_path: Option<String>,
+}
+
+/// A boolean as PostgreSQL's options spell it.
+fn boolean(text: &str) -> Option<bool> {
+    let text = text.to_lowercase();
+    let spellings = [
+        ("true", 1, true),
+        ("yes", 1, true),
+        ("on", 2, true),
+        ("1", 1, true),
+        ("false", 1, false),
+        ("no", 1, false),
+        ("off", 2, false),
+        ("0", 1, false),
+    ];
+    spellings.into_iter().find(|(word, least, _)| text.len() >= *least && word.starts_with(&text)).map(|(_, _, value)| value)
+}
+
+impl ViewOptions {
+    fn of_tree(tree: &CreateViewTree) -> Self {
+        let is_on = |name: &str| !tree.materialized && tree.options.get(name).and_then(|text| boolean(text)) == Some(true);
+        ViewOptions {
+            is_security_invoker: is_on(SECURITY_INVOKER),
+            is_security_barrier: is_on(SECURITY_BARRIER),
+            search_path: tree.options.get(SEARCH_PATH).cloned(),
+        }
+    }
+
+    /// Those in the definition of a relation.
+    pub fn of(view: &Relation) -> Self {
+        if !matches!(view.kind, RelationKind::View | RelationKind::MaterializedView) {
+            return ViewOptions::default();
+        }
+        let text = view.definition.to_lowercase();
+        if !text.contains("security_") && !text.contains(SEARCH_PATH) {
+            return ViewOptions::default();
+        }
+        match parse(&view.definition).unwrap_or_default().first().map(|parsed| &parsed.tree) {
+            Some(Tree::CreateView(tree)) => ViewOptions::of_tree(tree),
+            _ => ViewOptions::default(),
+        }
+    }
+}
+
+fn ignored_of_view(tree: &CreateViewTree) -> Vec<String> {
+    let warning = |(name, value): (&String, &String)| match name.as_str() {
+        SEARCH_PATH => None,
+        SECURITY_BARRIER | SECURITY_INVOKER if tree.materialized => {
+            Some(format!("option \"{name}\" is ignored: a materialized view is computed with its owner's privileges"))
+        }
+        SECURITY_BARRIER | SECURITY_INVOKER => {
+            boolean(value).is_none().then(|| format!("option \"{name}\" is ignored: its value is not a boolean"))
+        }
+        _ => Some(format!("option \"{name}\" is ignored: it has no effect on a view")),
+    };
+    tree.options.iter().filter_map(warning).collect()
+}
+
+impl Parsed {
+    /// `pg_class.reloptions` of a view.
+    pub fn view_options(view: &Relation) -> Vec<String> {
+        let options = ViewOptions::of(view);
+        let all = [(SECURITY_BARRIER, options.is_security_barrier), (SECURITY_INVOKER, options.is_security_invoker)];
+        all.into_iter().filter(|(_, is_on)| *is_on).map(|(name, _)| format!("{name}=true")).collect()
+    }
+
+    /// A warning for each option that the statement gives without effect. Earlier releases accepted them, so they are not refused.
+    ///
+    /// The options of a connector are checked by the connector.
+    pub fn ignored_options(&self) -> Vec<String> {
+        match &self.tree {
+            Tree::CreateView(tree) => ignored_of_view(tree),
+            Tree::Create(tree) if tree.kind == RelationKind::Table && tree.captured.is_none() => {
+                let has_connector = ["connector", "connection"].iter().any(|name| tree.options.contains_key(*name));
+                let ignored = tree.options.keys().filter(|_| !has_connector);
+                ignored.map(|name| format!("option \"{name}\" is ignored: it has no effect on a table without a connector")).collect()
+            }
+            Tree::Object(tree) => match tree.as_ref() {
+                ObjectTree::CreateIndex(index) => {
+                    index.ignored.iter().map(|name| format!("option \"{name}\" is ignored: it has no effect on an index")).collect()
+                }
+                _ => Vec::new(),
+            },
+            Tree::Sql(statement) => match statement.as_ref() {
+                Statement::CreateFunction(create) if create.security == Some(FunctionSecurity::Definer) => {
+                    vec!["SECURITY DEFINER is ignored: a function runs with its caller's privileges".to_owned()]
+                }
+                _ => Vec::new(),
+            },
+            _ => Vec::new(),
+        }
+    }
+}
