@@ -75,7 +75,7 @@ impl MetaState {
             C::Follow { relation, now_ms, until_ms } => self.follow(*relation, *now_ms, *until_ms),
             C::Swap { pairs } => self.swap(pairs),
             C::SetCursor { relation, cursor, epoch } => self.set_cursor(*relation, cursor, *epoch),
-            C::AdvanceCursor { relation, cursor, epoch, .. } => self.set_cursor(*relation, cursor, Some(*epoch)),
+            C::AdvanceCursor { relation, cursor, epoch, rows } => self.advance_cursor(*relation, cursor, *epoch, *rows),
             C::Batch(changes) => self.apply_all(changes),
             C::Publish(ids) => self.publish(ids),
             C::Drop(ids) => self.drop_relations(ids),

@@ -108,6 +108,7 @@ impl MetaState {
                 Some(index) => index.name = index.retired_name(),
                 None => drop(catalog.staged.insert(*old, staging)),
             }
+            self.restart_subscription(*new);
         }
         pairs.iter().try_for_each(|(_, new)| self.check_references(self.published(*new)?)).map(|()| Outcome::Done)
     }

@@ -21,7 +21,7 @@ use eddyline_serving::system::watermarks::{WatermarkRow, watermark_rows};
 use eddyline_serving::system::{AuditRow, SessionRow, SystemState};
 use eddyline_serving::{CancelReason, ClusterView, Held, Serving, ServingConfig};
 use eddyline_store::Store;
-use eddyline_types::{JobId, NodeId, Result};
+use eddyline_types::{JobId, NodeId, ObjectId, Result};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -304,6 +304,18 @@ impl Frontend {
     pub(crate) fn trouble(&self, job: JobId, user: &str) -> Option<String> {
         let domain = self.inner.system.domains().into_iter().find(|d| d.jobs.contains(&job))?;
         domain.last_error_for(&self.catalog(), user).filter(|_| domain.phase != "running").map(str::to_owned)
+    }
+
+    /// Whether a user may see why the jobs of some relations failed. Any job in one of their domains may be the cause.
+    pub(crate) fn may_see_failures(&self, user: &str, relations: &[ObjectId]) -> bool {
+        let catalog = self.catalog();
+        let own: Vec<JobId> = relations
+            .iter()
+            .filter(|id| catalog.relations.get(id).is_some_and(|r| r.spec.is_some() || r.has_job()))
+            .map(|id| (*id).into())
+            .collect();
+        let domains = self.inner.system.domains().into_iter().filter(|domain| domain.jobs.iter().any(|job| own.contains(job)));
+        domains.flat_map(|domain| domain.jobs).chain(own.iter().copied()).all(|job| catalog.may_see_failure(user, job.into()))
     }
 
     pub(crate) fn coordinator(&self) -> &Arc<dyn Coordinator> {

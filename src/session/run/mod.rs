@@ -1,6 +1,6 @@
 //! Carries out bound statements: one file for each kind.
 //!
-//! [`query`] (SELECT), [`jobs`] (what is being created), [`recover`], [`capture`] (change data capture), [`copy`], [`settings`] (SET, SHOW, EXPLAIN), `control` (BEGIN and its kin),
+//! [`query`] (SELECT), [`jobs`] (what is being created), [`recover`], `failures` (who sees why a job failed), [`capture`] (change data capture), [`copy`], [`settings`] (SET, SHOW, EXPLAIN), `control` (BEGIN and its kin),
 //! [`named`] (PREPARE, EXECUTE), [`cursor`] (DECLARE, FETCH), [`follow`] (SUBSCRIBE), [`lookup`] (rows by key, without a statement), [`once`] (inserts that may be sent twice), [`store`] (VERIFY STORE, VACUUM FULL).
 //! Writes are in `crate::write`, DDL is in `crate::ddl`.
 
@@ -8,6 +8,7 @@ pub mod capture;
 pub(crate) mod control;
 pub mod copy;
 pub mod cursor;
+pub(crate) mod failures;
 pub mod follow;
 pub mod jobs;
 pub mod lookup;
@@ -79,6 +80,7 @@ pub(crate) async fn run(session: &mut Session, prepared: &Prepared, parameters: 
         done = run_bound(session, &bound, parameters, cancel).await;
     }
     let ignored = prepared.statement.parsed().ignored_options();
+    let done = done.map_err(|error| failures::of_statement(session, &bound, error));
     done.map(|outcome| outcome.with_notices(ignored.into_iter().map(|message| Notice::warning("01000", message))))
 }
 

@@ -273,7 +273,8 @@ pub(super) async fn apply(
 /// An error of writing to jobs, with what is wrong with them if it does not say so.
 fn with_cause(session: &Session, jobs: &BTreeSet<JobId>, error: Error) -> Error {
     if error.detail().is_some() || error.kind() == ErrorKind::User {
-        return error;
+        let tables: Vec<_> = jobs.iter().map(|job| (*job).into()).collect();
+        return crate::run::failures::of_jobs(session, &tables, error);
     }
     match jobs.iter().find_map(|job| session.frontend.trouble(*job, session.user())) {
         Some(reason) if error.kind() == ErrorKind::Cancelled => error.with_detail(format!("What keeps it: {reason}")),

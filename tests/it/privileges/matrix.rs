@@ -117,7 +117,7 @@ const CHANGES: &[(&str, &str, Rule)] = &[
     ("Expect", "", Internal),
     ("Supersede", "CREATE OR REPLACE VIEW private.constant AS SELECT 2 AS n", OWNER),
     ("Discard", "", Internal),
-    ("CreateDatabase", "CREATE DATABASE made", Superuser),
+    ("CreateDatabase", "CREATE DATABASE made OWNER root", Superuser),
     ("DropDatabase", "DROP DATABASE made", Superuser),
     ("Notify", "NOTIFY channel", Anyone),
 ];
@@ -405,7 +405,10 @@ async fn the_reason_of_a_failure_is_for_those_who_may_read_its_inputs() {
     let described = || request_with(&server.http, "GET", "/v1/views/bad", &[("authorization", &header)], None).json()["reason"].clone();
     assert_eq!(rows(&u, reasons).await, [["<insufficient privilege>"], ["<insufficient privilege>"]]);
     assert_eq!(described(), "<insufficient privilege>");
+    let reader = async || tell(&u.simple_query("CREATE MATERIALIZED VIEW later AS SELECT k FROM bad").await.unwrap_err());
+    assert!(reader().await.contains("<insufficient privilege>") && !reader().await.contains("fail point"), "{}", reader().await);
     run(&root, "GRANT SELECT ON t TO u").await;
     assert_eq!(rows(&u, reasons).await, all);
     assert_eq!(described(), all[0][0]);
+    assert!(reader().await.contains("fail point"), "{}", reader().await);
 }

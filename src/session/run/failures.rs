@@ -1,0 +1,35 @@
+//! A statement can fail with the reason of a job's failure, which may quote that job's input rows. Such a reason is withheld from a user
+//! who could not read it in `eddy_catalog.jobs`.
+
+use crate::session::Session;
+use eddyline_protocol::visibility::HIDDEN;
+use eddyline_sql::statement::{Bound, DdlStep};
+use eddyline_types::{Error, ObjectId, SqlState};
+
+/// The error of a statement as its user may see it.
+pub(crate) fn of_statement(session: &Session, bound: &Bound, error: Error) -> Error {
+    let catalog = session.view.stored();
+    let (relations, builds): (Vec<ObjectId>, bool) = match bound {
+        Bound::Dml(dml) => (vec![dml.relation], false),
+        Bound::InsertRows { into, .. } => (vec![into.relation], false),
+        Bound::CreateRelation(create) => (create.relation.depends_on.clone(), create.graph.is_some()),
+        other => {
+            let rebuilds = matches!(other, Bound::Ddl(ddl) if ddl.steps.iter().any(|step| matches!(step, DdlStep::Replace(_))));
+            (catalog.relations.keys().copied().collect(), rebuilds)
+        }
+    };
+    // A job that fails during its backfill ends the statement with its own error: an internal one, or an exceeded limit.
+    let is_from_operator = builds && ["XX", "53", "54"].iter().any(|class| error.sqlstate().0.starts_with(class));
+    if is_from_operator && !session.frontend.may_see_failures(session.user(), &relations) {
+        return Error::new(error.kind(), error.sqlstate(), "the job failed while it was built").with_detail(HIDDEN);
+    }
+    of_jobs(session, &relations, error)
+}
+
+/// The same for the rollback or quarantine of some relations' jobs, whose reason is the detail.
+pub(crate) fn of_jobs(session: &Session, relations: &[ObjectId], error: Error) -> Error {
+    let is_rollback = error.sqlstate() == SqlState::SERIALIZATION_FAILURE;
+    let is_quarantine = error.hint().is_some_and(|hint| hint.contains("RECOVER"));
+    let has_reason = error.detail().is_some() && (is_rollback || is_quarantine);
+    if has_reason && !session.frontend.may_see_failures(session.user(), relations) { error.with_detail(HIDDEN) } else { error }
+}
