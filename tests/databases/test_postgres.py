@@ -8,7 +8,6 @@ import time
 from pathlib import Path
 
 import pytest
-import requests
 from databases.servers import USER, Postgres
 from producers.conftest import until
 
@@ -185,7 +184,7 @@ def test_the_slot_advances_while_our_tables_are_quiet_and_goes_with_the_source(p
     server.run("ALTER SOURCE shop PAUSE")
     postgres.run("INSERT INTO other SELECT generate_series(1, 100000)")
     server.expect("SELECT status, lag_bytes > 1e6, retained_bytes >= lag_bytes, lag_seconds > 1 FROM eddy_catalog.cdc_sources", [("paused", "t", "t", "t")])
-    lines = requests.get(f"{server.http}/metrics", timeout=10).text.splitlines()
+    lines = server.metrics().splitlines()
     assert [float(line.split()[1]) > 1e6 for line in lines if line.startswith("eddyline_cdc_retained_log_bytes")] == [True]
     config = Path(__file__).parents[2] / "config"
     used = set(re.findall(r"eddyline_cdc_\w+", (config / "alerts.yml").read_text() + (config / "grafana/cdc.json").read_text()))
