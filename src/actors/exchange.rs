@@ -156,6 +156,7 @@ async fn run(link: Weak<Link>, hub: Weak<Hub>, peer: Peer, messages: mpsc::Unbou
 async fn carry(peer: Peer, mut messages: mpsc::UnboundedReceiver<(Address, u32, Message)>) -> Result<()> {
     let connection = clock::timeout(OPEN_WAIT, peer.connection()).await.unwrap_or_else(|| Err(Error::unavailable("no answer in time")))?;
     let mut stream = connection.open(EXCHANGE, Bytes::new(), OPEN_WAIT).await?;
+    let peer_codec = stream.codec;
     let (sending, mut receiving) = stream.split();
     // Dropped at the end, so that nobody waits for credits of a link that broke.
     let lent: Mutex<HashMap<u64, Permit>> = Mutex::default();
@@ -179,7 +180,8 @@ async fn carry(peer: Peer, mut messages: mpsc::UnboundedReceiver<(Address, u32, 
                     write(&sending, &Header::Chunk { to, channel, number }, &rows).await?;
                 }
                 Message::Watermarks(watermarks) => {
-                    write(&sending, &Header::Watermarks { to, channel, watermarks: watermarks.to_vec() }, &[]).await?;
+                    let watermarks = watermarks.iter().map(|watermark| watermark.for_codec(peer_codec)).collect();
+                    write(&sending, &Header::Watermarks { to, channel, watermarks }, &[]).await?;
                 }
                 Message::Barrier(issued) => {
                     let mut all = vec![(to, channel)];

@@ -203,7 +203,7 @@ impl Keeper for Locks {
         let request = codec::encode(&match target {
             LockTarget::Rows(keys) => Request::Lock { table, keys: keys.map(listed), waits },
             // A node of an earlier release knows no names: all rows stand for them.
-            _ if !self.queues.inner.meta.is_upgraded() => Request::Lock { table, keys: None, waits },
+            _ if !self.queues.inner.meta.has_name_locks() => Request::Lock { table, keys: None, waits },
             LockTarget::Shared(names) => Request::LockNames { table, names: listed(names), is_exclusive: false, waits },
             LockTarget::Exclusive(names) => Request::LockNames { table, names: listed(names), is_exclusive: true, waits },
         })?;

@@ -353,6 +353,12 @@ impl Meta {
         self.state().catalog.clone()
     }
 
+    /// [`Meta::catalog`] for the store, which meta holds in turn: the function does not keep meta alive.
+    pub fn weak_catalog(&self) -> impl Fn() -> Option<Arc<Catalog>> + Send + Sync + use<> {
+        let inner = Arc::downgrade(&self.inner);
+        move || Some(Meta { inner: inner.upgrade()? }.catalog())
+    }
+
     /// Tells when the catalog changes.
     pub fn watch_catalog(&self) -> watch::Receiver<Arc<Catalog>> {
         self.inner.catalog.clone()
@@ -394,9 +400,9 @@ impl Meta {
         Ok(())
     }
 
-    /// Whether every node runs this release.
-    pub fn is_upgraded(&self) -> bool {
-        self.is_alone() || self.state().codec >= codec::VERSION
+    /// Whether every node knows locks on names, which came with codec version 15.
+    pub fn has_name_locks(&self) -> bool {
+        self.is_alone() || self.state().codec >= 15
     }
 
     /// The shards that a job has unless it says otherwise.
