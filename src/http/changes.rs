@@ -135,6 +135,11 @@ async fn events(mut feed: Feed, from_rows: bool, client: mpsc::Sender<Bytes>) {
     }
     loop {
         let next = match clock::timeout(PROGRESS.saturating_sub(told.elapsed()), feed.next()).await {
+            // Its id would make a client that reconnects skip the rest of the snapshot.
+            None if !feed.has_told(feed.position()) => {
+                told = clock::now();
+                continue;
+            }
             None | Some(Ok(News::Begun)) => progress(&feed),
             Some(Ok(News::Nothing)) => continue,
             Some(Ok(News::Changes(part))) => Bytes::from_owner(part.text.get_or_init(|| changed(&part)).clone()),
@@ -273,7 +278,7 @@ mod tests {
     fn a_commit_is_one_event_with_an_id() {
         let epoch = Epoch::from_millis(1_766_000_000_123);
         let kinds = vec![change::PUT, change::BEFORE, change::AFTER, change::DELETE];
-        let part = Part { epoch, is_last: true, kinds, rows: batch(vec![1, 2, 3, 4]), text: Default::default() };
+        let part = Part { epoch, is_last: true, kinds, rows: batch(vec![1, 2, 3, 4]), columns: vec![0, 1], text: Default::default() };
         let text = String::from_utf8(changed(&part).to_vec()).unwrap();
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines.len(), 4, "{text}");

@@ -14,7 +14,7 @@ use super::{COMMIT_WAIT, memory, plain, retention};
 use crate::config::Config;
 use anyhow::{Context, Result};
 use eddyline_actors::{CompactionConfig, Worker, WorkerConfig};
-use eddyline_env::{clock, spawn};
+use eddyline_env::spawn;
 use eddyline_objects::Objects;
 use eddyline_protocol::Version;
 use eddyline_protocol::control::DmlSink;
@@ -94,8 +94,7 @@ impl Assembly<'_> {
 
     fn follow_meta(&self) {
         let (meta, store) = (self.base.meta.clone(), self.store.clone());
-        store.keep_changes(meta.catalog().kept_changes(clock::unix_millis()));
-        self.background("followed-changes", Box::pin(retention::keep_changes(store.clone(), meta.clone())));
+        retention::keep_changes(&store, &meta);
         self.background("ownership", Box::pin(self.base.ownership.clone().watch()));
         // A coordinator in this process installs versions itself.
         if self.base.peers.is_some() {

@@ -13,18 +13,10 @@ use std::time::Duration;
 /// Between two looks.
 const TICK: Duration = Duration::from_secs(60);
 
-/// Between two looks at what is followed.
-const FOLLOWED_TICK: Duration = Duration::from_secs(10);
-
-/// Keeps the changes that somebody follows. Runs until it is dropped, where tables are written and compacted.
-pub(crate) async fn keep_changes(store: Store, meta: Meta) {
-    let mut catalog = meta.watch_catalog();
-    loop {
-        store.keep_changes(catalog.borrow_and_update().kept_changes(clock::unix_millis()));
-        if clock::timeout(FOLLOWED_TICK, catalog.changed()).await.is_some_and(|changed| changed.is_err()) {
-            return;
-        }
-    }
+/// Keeps the changes that somebody follows. The store asks each time: a copy could be older than the version that it compacts.
+pub(crate) fn keep_changes(store: &Store, meta: &Meta) {
+    let catalog = meta.weak_catalog();
+    store.keep_changes(move || catalog().map(|catalog| catalog.kept_changes(clock::unix_millis())).unwrap_or_default());
 }
 
 /// Runs until it is dropped, where compactions are.

@@ -1,6 +1,7 @@
 //! Change feeds in the catalog: whose past is kept for those who follow it, and how far named cursors are.
 
 use crate::catalog::Catalog;
+use crate::codec::{added_in, since};
 use eddyline_types::{Epoch, ObjectId, TableId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -8,8 +9,11 @@ use std::collections::BTreeMap;
 /// How long the changes of a relation are kept after somebody has followed it, milliseconds: who was away for less goes on where it was.
 pub const FOLLOWED_MS: u64 = 10 * 60 * 1000;
 
+/// From this codec version on, a subscription retains changes from the command that creates it, and its cursors can stop inside a commit.
+pub const EXACT_POSITIONS: u8 = 17;
+
 /// `CREATE SUBSCRIPTION`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Subscription {
     /// The table or materialized view.
     pub of: ObjectId,
@@ -17,6 +21,35 @@ pub struct Subscription {
     pub retention_ms: u64,
     /// By the name of each cursor: its reader has all changes up to this epoch.
     pub cursors: BTreeMap<String, Epoch>,
+    /// The relation's newest commit when the subscription was created; zero if an earlier release created it.
+    #[serde(deserialize_with = "since::<17, _, _>", serialize_with = "added_in::<17, _, _>")]
+    pub start: Epoch,
+    /// [`Position::rows`] of the cursors that are inside a commit.
+    #[serde(deserialize_with = "since::<17, _, _>", serialize_with = "added_in::<17, _, _>")]
+    pub offsets: BTreeMap<String, u64>,
+}
+
+/// A place in a relation's changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Position {
+    /// All commits up to this epoch come before it.
+    pub epoch: Epoch,
+    /// So many rows of the next commit come before it too.
+    pub rows: u64,
+}
+
+impl Position {
+    /// The place after a commit.
+    pub fn after(epoch: Epoch) -> Self {
+        Position { epoch, rows: 0 }
+    }
+}
+
+impl Subscription {
+    /// The stored position of a cursor.
+    pub fn position(&self, cursor: &str) -> Option<Position> {
+        Some(Position { epoch: *self.cursors.get(cursor)?, rows: self.offsets.get(cursor).copied().unwrap_or(0) })
+    }
 }
 
 impl Catalog {

@@ -138,11 +138,15 @@ impl MetaState {
                 Ok(Outcome::Done)
             }
             Change::EnableCodec(version) => {
+                if self.codec < codec::DATABASE_PRIVILEGES && *version >= codec::DATABASE_PRIVILEGES && !self.catalog.databases.is_empty() {
+                    self.change_catalog().separate_database_privileges();
+                }
                 self.codec = self.codec.max(*version);
                 if self.codec >= codec::PACKED {
                     Arc::make_mut(&mut self.catalog).codec = self.codec;
                     Arc::make_mut(&mut self.version).codec = self.codec;
                 }
+                self.retain_changes_of_all_subscriptions();
                 Ok(Outcome::Done)
             }
             Change::Migrate(new) => {
@@ -263,6 +267,7 @@ impl MetaState {
         if let Some(job) = job {
             catalog.jobs.insert(job.id, Arc::new(job));
         }
+        self.start_subscription(id);
         Ok(Outcome::Created(id))
     }
 
@@ -401,7 +406,7 @@ impl MetaState {
         }
     }
 
-    fn committed(&self, table: TableId) -> Epoch {
+    pub(crate) fn committed(&self, table: TableId) -> Epoch {
         self.version.committed.get(&table).copied().unwrap_or(Epoch::ZERO)
     }
 
@@ -415,7 +420,7 @@ impl MetaState {
         catalog
     }
 
-    fn change_version(&mut self, delta: &VersionDelta) -> bool {
+    pub(crate) fn change_version(&mut self, delta: &VersionDelta) -> bool {
         match self.version.apply(delta) {
             Some(next) => {
                 self.version = Arc::new(next);

@@ -2,11 +2,18 @@
 
 use crate::command::{Outcome, Refusal, RefusalCode};
 use crate::state::MetaState;
-use eddyline_types::{Epoch, ObjectId};
+use eddyline_protocol::VersionDelta;
+use eddyline_protocol::subscription::{EXACT_POSITIONS, Position, Subscription};
+use eddyline_types::{Epoch, ObjectId, TableId};
 use std::sync::Arc;
 
-/// Cursors that a subscription may have.
+/// Cursors that a role may have on a subscription.
 const MAX_CURSORS: usize = 1000;
+
+/// The role in a cursor's stored name; `None` for the subscription's owner.
+fn role_of(cursor: &str) -> Option<&str> {
+    cursor.split_once('\0').map(|(role, _)| role)
+}
 
 impl MetaState {
     /// Somebody follows a relation; what nobody has followed for long is forgotten.
@@ -21,19 +28,71 @@ impl MetaState {
         Ok(Outcome::Done)
     }
 
+    fn subscription_mut(&mut self, id: ObjectId) -> Option<&mut Subscription> {
+        Arc::make_mut(Arc::make_mut(&mut self.catalog).relations.get_mut(&id)?).subscription.as_mut()
+    }
+
+    /// The table that a subscription reads, and its newest commit. `None` for other relations, and while a node would apply commands as an earlier release does.
+    fn subscribed_table(&self, id: ObjectId) -> Option<(TableId, Epoch)> {
+        let subscription = self.catalog.relations.get(&id)?.subscription.as_ref().filter(|_| self.codec >= EXACT_POSITIONS)?;
+        let table = self.catalog.relations.get(&subscription.of)?.table?;
+        Some((table, self.committed(table)))
+    }
+
+    /// Retains every commit after the newest one. A compaction that is under way merges only files from before, so it loses none of them.
+    fn retain_changes(&mut self, id: ObjectId) {
+        let Some(newest) = self.subscribed_table(id).filter(|(table, _)| !self.version.history.contains_key(table)) else { return };
+        self.change_version(&VersionDelta { committed: vec![newest], history: vec![newest], ..VersionDelta::default() });
+    }
+
+    /// Earlier releases began a subscription's history with the next commit, which may still be to come.
+    pub(crate) fn retain_changes_of_all_subscriptions(&mut self) {
+        for id in self.catalog.clone().relations.keys() {
+            self.retain_changes(*id);
+        }
+    }
+
+    /// Starts a new relation at the newest commit, if it is a subscription.
+    pub(crate) fn start_subscription(&mut self, id: ObjectId) {
+        let Some((_, newest)) = self.subscribed_table(id) else { return };
+        self.retain_changes(id);
+        if let Some(subscription) = self.subscription_mut(id) {
+            subscription.start = newest;
+        }
+    }
+
+    /// A subscription has moved to a rebuilt relation. The rows that filled it are no changes, and earlier positions must fail instead of delivering them.
+    pub(crate) fn restart_subscription(&mut self, id: ObjectId) {
+        let Some(newest) = self.subscribed_table(id) else { return };
+        self.start_subscription(id);
+        self.change_version(&VersionDelta { history: vec![newest], ..VersionDelta::default() });
+    }
+
+    /// Never moves a cursor back: the request of a cancelled statement may arrive after a later one.
+    pub(crate) fn advance_cursor(&mut self, id: ObjectId, cursor: &str, epoch: Epoch, rows: u64) -> Result<Outcome, Refusal> {
+        if self.subscription_mut(id).and_then(|s| s.position(cursor)) < Some(Position { epoch, rows }) {
+            self.set_cursor(id, cursor, Some(epoch))?;
+            if let Some(subscription) = self.subscription_mut(id).filter(|_| rows > 0) {
+                subscription.offsets.insert(cursor.to_owned(), rows);
+            }
+        }
+        Ok(Outcome::Done)
+    }
+
     /// How far the reader of a subscription is.
     pub(crate) fn set_cursor(&mut self, id: ObjectId, cursor: &str, epoch: Option<Epoch>) -> Result<Outcome, Refusal> {
-        let relation = Arc::make_mut(&mut self.catalog).relations.get_mut(&id);
-        let Some(subscription) = relation.and_then(|r| Arc::make_mut(r).subscription.as_mut()) else {
+        let Some(subscription) = self.subscription_mut(id) else {
             return Err(Refusal::new(RefusalCode::UndefinedTable, "the subscription does not exist any more"));
         };
+        let of_role = subscription.cursors.keys().filter(|other| role_of(other) == role_of(cursor));
         match epoch {
-            Some(_) if subscription.cursors.len() >= MAX_CURSORS && !subscription.cursors.contains_key(cursor) => {
-                return Err(Refusal::new(RefusalCode::NotReady, format!("a subscription has at most {MAX_CURSORS} cursors")));
+            Some(_) if !subscription.cursors.contains_key(cursor) && of_role.count() >= MAX_CURSORS => {
+                return Err(Refusal::new(RefusalCode::NotReady, format!("a subscription has at most {MAX_CURSORS} cursors for each role")));
             }
             Some(epoch) => drop(subscription.cursors.insert(cursor.to_owned(), epoch)),
             None => drop(subscription.cursors.remove(cursor)),
         }
+        subscription.offsets.remove(cursor);
         Ok(Outcome::Done)
     }
 }

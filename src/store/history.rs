@@ -12,12 +12,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+/// Gives the tables whose changes somebody follows, with horizons of their own.
+type Followed = Arc<dyn Fn() -> BTreeMap<TableId, Epoch> + Send + Sync>;
+
 /// What is kept.
 pub(crate) struct History {
     tables: Mutex<Arc<BTreeSet<TableId>>>,
     horizon: AtomicU64,
-    /// Tables whose changes somebody follows, with horizons of their own.
-    followed: Mutex<Arc<BTreeMap<TableId, Epoch>>>,
+    followed: Mutex<Followed>,
     /// The first rows of tables that compactions leave; those before them are too old.
     first_keys: Mutex<Arc<BTreeMap<TableId, Vec<u8>>>>,
 }
@@ -27,22 +29,22 @@ impl Default for History {
         History {
             tables: Mutex::default(),
             horizon: AtomicU64::new(Epoch::MAX.0),
-            followed: Mutex::default(),
+            followed: Mutex::new(Arc::new(BTreeMap::new)),
             first_keys: Mutex::default(),
         }
     }
 }
 
 impl History {
-    /// Up to where the past of a table may be forgotten.
-    fn horizon(&self, table: TableId) -> Epoch {
-        let of_all = Epoch(self.horizon.load(Ordering::Relaxed));
-        self.followed.lock().get(&table).map_or(of_all, |followed| of_all.min(*followed))
+    fn followed(&self) -> BTreeMap<TableId, Epoch> {
+        let followed = self.followed.lock().clone();
+        followed()
     }
 
     /// The tables of a commit whose past begins with it.
     pub(crate) fn begins(&self, committed: &[(TableId, Epoch)], version: &Version) -> Vec<(TableId, Epoch)> {
-        let (kept, followed) = (self.tables.lock().clone(), self.followed.lock().clone());
+        let kept = self.tables.lock().clone();
+        let followed = self.followed();
         let is_kept = |table| kept.contains(table) || followed.contains_key(table);
         committed.iter().filter(|(table, _)| is_kept(table) && !version.history.contains_key(table)).copied().collect()
     }
@@ -53,11 +55,16 @@ impl History {
 
     /// What a compaction leaves of the past of its tables: the first epochs that can be read after it.
     pub(crate) fn left(&self, task: &Task, version: &Version) -> BTreeMap<TableId, Epoch> {
+        let followed = self.followed();
+        let of_all = Epoch(self.horizon.load(Ordering::Relaxed));
         let mut left = BTreeMap::new();
         for file in task.merged.iter().flatten() {
             for part in file.tables.iter().filter(|t| version.history.contains_key(&t.table)) {
+                let horizon = followed.get(&part.table).map_or(of_all, |followed| of_all.min(*followed));
+                // The file's newest epoch may be another table's: a reader at this table's newest commit has missed nothing.
+                let newest = version.committed.get(&part.table).map_or(file.epochs.1, |committed| file.epochs.1.min(*committed));
                 let first: &mut Epoch = left.entry(part.table).or_default();
-                *first = file.epochs.1.min(self.horizon(part.table)).max(*first);
+                *first = newest.min(horizon).max(*first);
             }
         }
         left
@@ -70,8 +77,8 @@ impl Store {
         Arc::make_mut(&mut self.inner.history.tables.lock()).insert(table);
     }
 
-    /// Keeps the past of these tables, and of no others for this reason, from their next commits on; up to the epochs it may be forgotten.
-    pub fn keep_changes(&self, of: BTreeMap<TableId, Epoch>) {
+    /// Keeps the past of the tables that `of` gives, from their next commits on; up to the epochs it may be forgotten.
+    pub fn keep_changes(&self, of: impl Fn() -> BTreeMap<TableId, Epoch> + Send + Sync + 'static) {
         *self.inner.history.followed.lock() = Arc::new(of);
     }
 

@@ -30,6 +30,41 @@ pub struct Written {
     pub rows: RecordBatch,
 }
 
+impl Written {
+    fn slice(&self, rows: Range<usize>) -> Written {
+        Written {
+            keys: self.keys.slice(rows.start, rows.len()),
+            epochs: self.epochs.slice(rows.start, rows.len()),
+            is_deleted: self.is_deleted.slice(rows.start, rows.len()),
+            rows: self.rows.slice(rows.start, rows.len()),
+        }
+    }
+}
+
+/// A chain's blocks in a merge, and what is left of the current one.
+struct Input {
+    blocks: BoxStream<'static, Result<Written>>,
+    head: Option<Written>,
+}
+
+/// The next rows of all inputs: those up to the smallest key that ends a current block.
+async fn merge_step(inputs: &mut Vec<Input>) -> Result<Vec<Written>> {
+    for input in inputs.iter_mut().filter(|input| input.head.is_none()) {
+        input.head = input.blocks.next().await.transpose()?;
+    }
+    inputs.retain(|input| input.head.is_some());
+    let last_keys = inputs.iter().filter_map(|input| input.head.as_ref()?.keys.iter().next_back()?);
+    let Some(bound) = last_keys.min().map(<[u8]>::to_vec) else { return Ok(Vec::new()) };
+    let mut taken = Vec::new();
+    for input in inputs {
+        let Some(head) = input.head.take() else { continue };
+        let count = head.keys.iter().flatten().take_while(|key| **key <= *bound).count();
+        taken.extend((count > 0).then(|| head.slice(0..count)));
+        input.head = (count < head.keys.len()).then(|| head.slice(count..head.keys.len()));
+    }
+    Ok(taken)
+}
+
 /// Where the versions of some epochs are.
 #[derive(Clone)]
 pub struct WrittenBlocks {
@@ -37,7 +72,9 @@ pub struct WrittenBlocks {
     _snapshot: Snapshot,
     table: TableId,
     schema: SchemaRef,
-    runs: Vec<(Arc<SstFile>, Arc<Section>, Range<usize>)>,
+    runs: Arc<[(Arc<SstFile>, Arc<Section>, Range<usize>)]>,
+    /// The runs of each chain of files: their keys ascend.
+    chains: Arc<[Range<usize>]>,
     rows: u64,
 }
 
@@ -45,22 +82,27 @@ impl Snapshot {
     /// What commits after `after` have written into a table, up to its newest one. The past must be kept from `after` on: see [`Snapshot::first_epoch`].
     pub async fn written(&self, table: TableId, after: Epoch) -> Result<WrittenBlocks> {
         let schema = self.check(table, self.committed(table))?;
-        let parts = self.levels().table(table).into_iter().flat_map(|files| files.chains.iter().flatten());
-        let (mut runs, mut rows) = (vec![], 0);
-        for part in parts.filter(|part| part.file.info.epochs.1 > after) {
-            let Some(section) = part.file.section(table).await? else { continue };
-            check_schema(table, &part.file, &section, &schema)?;
-            let blocks = &section.index.blocks;
-            let mut next = 0;
-            while let Some(start) = (next..blocks.len()).find(|n| blocks[*n].epochs.1 > after) {
-                let end =
-                    (start..blocks.len().min(start + RUN)).take_while(|n| blocks[*n].epochs.1 > after).last().map_or(start, |n| n + 1);
-                rows += blocks[start..end].iter().map(|b| u64::from(b.rows)).sum::<u64>();
-                runs.push((part.file.clone(), section.clone(), start..end));
-                next = end;
+        let mut runs = Vec::new();
+        let mut chains = Vec::new();
+        let mut rows = 0;
+        for chain in self.levels().table(table).into_iter().flat_map(|files| &files.chains) {
+            let first_run = runs.len();
+            for part in chain.iter().filter(|part| part.file.info.epochs.1 > after) {
+                let Some(section) = part.file.section(table).await? else { continue };
+                check_schema(table, &part.file, &section, &schema)?;
+                let blocks = &section.index.blocks;
+                let mut next = 0;
+                while let Some(start) = (next..blocks.len()).find(|n| blocks[*n].epochs.1 > after) {
+                    let end =
+                        (start..blocks.len().min(start + RUN)).take_while(|n| blocks[*n].epochs.1 > after).last().map_or(start, |n| n + 1);
+                    rows += blocks[start..end].iter().map(|b| u64::from(b.rows)).sum::<u64>();
+                    runs.push((part.file.clone(), section.clone(), start..end));
+                    next = end;
+                }
             }
+            chains.push(first_run..runs.len());
         }
-        Ok(WrittenBlocks { _snapshot: self.clone(), table, schema, runs, rows })
+        Ok(WrittenBlocks { _snapshot: self.clone(), table, schema, runs: runs.into(), chains: chains.into(), rows })
     }
 }
 
@@ -73,7 +115,7 @@ impl WrittenBlocks {
     /// How many versions each commit after `after` has written.
     pub async fn epochs(&self, after: Epoch) -> Result<BTreeMap<Epoch, u64>> {
         let mut counts = BTreeMap::new();
-        for (file, section, run) in &self.runs {
+        for (file, section, run) in self.runs.iter() {
             for block in file.blocks(self.table, section, run.clone(), Some(&[])).await? {
                 (0..block.len()).map(|row| block.epoch(row)).filter(|e| *e > after).for_each(|e| *counts.entry(e).or_default() += 1);
             }
@@ -83,12 +125,27 @@ impl WrittenBlocks {
 
     /// The versions of epochs after `after`, up to `upto`.
     pub fn read(&self, after: Epoch, upto: Epoch) -> BoxStream<'static, Result<Written>> {
+        self.read_runs(0..self.runs.len(), after, upto)
+    }
+
+    /// The versions of the only commit after `after` and up to `upto`, in groups. Each group's keys are greater than those of the group before.
+    pub fn read_by_key(&self, after: Epoch, upto: Epoch) -> BoxStream<'static, Result<Vec<Written>>> {
+        let inputs: Vec<Input> =
+            self.chains.iter().map(|runs| Input { blocks: self.read_runs(runs.clone(), after, upto), head: None }).collect();
+        futures::stream::try_unfold(inputs, |mut inputs| async move {
+            let group = merge_step(&mut inputs).await?;
+            Ok((!group.is_empty()).then_some((group, inputs)))
+        })
+        .boxed()
+    }
+
+    fn read_runs(&self, runs: Range<usize>, after: Epoch, upto: Epoch) -> BoxStream<'static, Result<Written>> {
         let blocks = self.clone();
         let has_some = |run: &usize| {
             let (_, section, numbers) = &self.runs[*run];
             section.index.blocks[numbers.clone()].iter().any(|b| b.epochs.0 <= upto && b.epochs.1 > after)
         };
-        let runs: Vec<usize> = (0..self.runs.len()).filter(has_some).collect();
+        let runs: Vec<usize> = runs.filter(has_some).collect();
         futures::stream::iter(runs)
             .then(move |run| {
                 let blocks = blocks.clone();

@@ -1,4 +1,6 @@
 //! The changes of a relation, commit by commit: made from the versions that commits have written, and from what was there before.
+//!
+//! Within a commit, changes come in key order, however they are stored. A reader can therefore resume inside a commit by counting rows.
 
 use crate::reader::RelationReader;
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, Int64Array, RecordBatch, RecordBatchOptions};
@@ -13,7 +15,7 @@ use futures::{StreamExt, TryStreamExt};
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
 
-/// Versions that are put in order at once; a commit that has more is told in the order in which it is stored.
+/// Versions that are put in order at once; a commit that has more is merged block by block.
 const SORTED: u64 = 20_000;
 /// Changes of one part.
 const PART: usize = 4096;
@@ -29,13 +31,21 @@ pub struct Part {
     pub kinds: Vec<i16>,
     /// Visible columns of the relation; a row for each kind.
     pub rows: RecordBatch,
+    /// The number of each of those columns in the relation. ALTER TABLE changes no column's number.
+    pub columns: Vec<usize>,
     /// What a protocol has made of it, for all its clients.
     pub text: OnceLock<Arc<[u8]>>,
 }
 
 impl Part {
-    pub(super) fn new(epoch: Epoch, is_last: bool, kinds: Vec<i16>, rows: RecordBatch) -> Self {
-        Part { epoch, is_last, kinds, rows, text: OnceLock::new() }
+    pub(super) fn new(epoch: Epoch, is_last: bool, kinds: Vec<i16>, rows: RecordBatch, columns: Vec<usize>) -> Self {
+        Part { epoch, is_last, kinds, rows, columns, text: OnceLock::new() }
+    }
+
+    /// Without its first changes.
+    pub(super) fn skip(&self, count: usize) -> Self {
+        let rows = self.rows.slice(count, self.kinds.len() - count);
+        Part::new(self.epoch, self.is_last, self.kinds[count..].to_vec(), rows, self.columns.clone())
     }
 }
 
@@ -90,16 +100,16 @@ fn spans(mut after: Epoch, commits: impl Iterator<Item = (Epoch, u64)>) -> Vec<S
 
 /// One commit with many rows, block by block.
 fn large(work: Arc<(RelationReader, WrittenBlocks)>, span: Span) -> BoxStream<'static, Result<Part>> {
-    let blocks = work.1.read(span.after, span.upto);
+    let blocks = work.1.read_by_key(span.after, span.upto);
     let reader = work.0.clone();
-    let parts = blocks.and_then(move |block| {
+    let parts = blocks.and_then(move |group| {
         let reader = reader.clone();
         async move {
-            let parts = Delta::new(&reader, span.after, vec![block]).await?.parts(Some(span.upto))?;
+            let parts = Delta::new(&reader, span.after, group).await?.parts(Some(span.upto))?;
             Ok(futures::stream::iter(parts.into_iter().map(Ok)))
         }
     });
-    let end = visible(&work.0).map(|(schema, _)| Part::new(span.upto, true, vec![], RecordBatch::new_empty(schema)));
+    let end = visible(&work.0).map(|(schema, shown)| Part::new(span.upto, true, vec![], RecordBatch::new_empty(schema), shown));
     parts.try_flatten().chain(futures::stream::once(async move { end })).boxed()
 }
 
@@ -195,7 +205,7 @@ impl Delta {
                 let (now, later) = changes.split_at(cut.min(changes.len()));
                 let kinds = now.iter().map(|(_, kind, _)| *kind).collect();
                 let places: Vec<Place> = now.iter().map(|(_, _, place)| *place).collect();
-                parts.push(Part::new(Epoch(*epoch), later.is_empty() && of.is_none(), kinds, self.gather(&places)?));
+                parts.push(Part::new(Epoch(*epoch), later.is_empty() && of.is_none(), kinds, self.gather(&places)?, self.shown.clone()));
                 if !later.is_empty() {
                     commit.push_back(later);
                 }

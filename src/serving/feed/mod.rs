@@ -13,11 +13,12 @@ use crate::pin::ClusterView;
 use crate::reader::RelationReader;
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
+use eddyline_protocol::subscription::Position;
 use eddyline_store::Store;
 use eddyline_types::{Epoch, Error, ErrorKind, ObjectId, Result, SqlState};
-use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -43,8 +44,17 @@ pub enum From {
     Snapshot,
     /// With the first commit after this epoch.
     After(Epoch),
-    /// With the oldest change that is kept.
-    Oldest,
+    /// At a position that a cursor has stored.
+    Stored(Position),
+    /// With the oldest change after this epoch that is kept.
+    Oldest(Epoch),
+    /// With the first commit after a past moment, which need not be a commit's.
+    Moment {
+        /// The moment's last epoch.
+        after: Epoch,
+        /// The subscription has no changes up to this epoch, so those need not be kept.
+        start: Epoch,
+    },
 }
 
 /// All feeds of a node.
@@ -79,14 +89,16 @@ impl Feeds {
         };
         tail.begin().await?;
         let (told, reader) = (tail.watch(), tail.reader()?);
+        let first = reader.snapshot().first_epoch(reader.desc().id).unwrap_or(reader.epoch());
         let position = match from {
             From::Now | From::Snapshot => reader.epoch(),
-            From::Oldest => reader.snapshot().first_epoch(reader.desc().id).unwrap_or(reader.epoch()),
+            From::Oldest(start) => start.max(first),
+            From::Moment { after, start } if first <= start => after.max(first),
             From::After(epoch) if epoch > reader.epoch() => {
                 let message = format!("epoch {epoch} of \"{}\" is not committed: the newest is {}", reader.relation().name, reader.epoch());
                 return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, message));
             }
-            From::After(epoch) => {
+            From::After(epoch) | From::Stored(Position { epoch, .. }) | From::Moment { after: epoch, .. } => {
                 tail::check_past(&reader, epoch)?;
                 epoch
             }
@@ -96,7 +108,8 @@ impl Feeds {
             From::Snapshot => Some(reader.scan(vec![(Bound::Unbounded, Bound::Unbounded)], shown, None)?),
             _ => None,
         };
-        Ok(Follower { tail, told, schema, position, next: None, snapshot, missed: None, is_inside: false })
+        let delivered = if let From::Stored(stored) = from { stored.rows } else { 0 };
+        Ok(Follower { tail, told, schema, position, next: None, snapshot, missed: None, is_inside: delivered > 0, delivered, read: 0 })
     }
 
     /// Ends all feeds, and those that would begin.
@@ -132,6 +145,10 @@ pub struct Follower {
     missed: Option<(Epoch, BoxStream<'static, Result<Part>>)>,
     /// A part of a commit has been told, and the rest not yet.
     is_inside: bool,
+    /// Rows of the commit after `position` that the client has.
+    delivered: u64,
+    /// Rows of that commit that were read. They are fewer while it is read again from its beginning.
+    read: u64,
 }
 
 impl Follower {
@@ -155,11 +172,16 @@ impl Follower {
         self.snapshot.is_none() && !self.is_inside && self.position >= upto
     }
 
-    /// Waits for what comes next. May be dropped and called again. An error is the end.
+    /// Waits for what comes next. May be dropped and called again, also after an error: nothing is skipped.
     pub async fn next(&mut self) -> Result<News> {
         if let Some(rows) = &mut self.snapshot {
             return match rows.next().await {
-                Some(rows) => Ok(News::Rows(rows?)),
+                Some(Ok(rows)) => Ok(News::Rows(rows)),
+                Some(Err(error)) => {
+                    // A scan cannot be resumed.
+                    self.snapshot = Some(futures::stream::repeat(Err(error.clone())).boxed());
+                    Err(error)
+                }
                 None => {
                     self.snapshot = None;
                     Ok(News::Begun)
@@ -168,12 +190,19 @@ impl Follower {
         }
         loop {
             if let Some((upto, missed)) = &mut self.missed {
+                let upto = *upto;
                 match missed.next().await {
-                    Some(part) => return Ok(self.tell(Arc::new(part?))),
-                    None => {
-                        self.position = *upto;
+                    Some(Ok(part)) => return Ok(self.tell(Arc::new(part))),
+                    Some(Err(error)) => {
                         self.missed = None;
+                        self.read = 0;
+                        return Err(error);
                     }
+                    None => self.missed = None,
+                }
+                if upto > self.position {
+                    self.position = upto;
+                    return Ok(News::Nothing);
                 }
             }
             self.told.borrow_and_update();
@@ -190,29 +219,33 @@ impl Follower {
                     // The sender lives in the tail, which is held here.
                     let _ = self.told.changed().await;
                 }
-                Found::Gone => self.catch_up().await?,
+                Found::Gone => self.catch_up()?,
             }
         }
     }
 
     fn tell(&mut self, part: Arc<Part>) -> News {
-        self.is_inside = !part.is_last;
+        let rows = part.kinds.len() as u64;
+        let repeated = self.delivered.saturating_sub(self.read).min(rows);
+        self.read += rows;
+        self.delivered = self.delivered.max(self.read);
         if part.is_last {
             self.position = part.epoch;
+            if std::mem::take(&mut self.read) > 0 {
+                self.delivered = 0;
+            }
         }
-        News::Changes(part)
+        self.is_inside = !part.is_last || self.delivered > 0;
+        News::Changes(if repeated > 0 { Arc::new(part.skip(repeated as usize)) } else { part })
     }
 
-    /// Reads what is no longer kept for all.
-    async fn catch_up(&mut self) -> Result<()> {
-        if self.is_inside {
-            let message = format!("the reader is too slow: go on after epoch {}", self.position);
-            return Err(Error::new(ErrorKind::Conflict, SqlState::SERIALIZATION_FAILURE, message));
-        }
+    /// Turns to the store for what is no longer kept for all. The work is in the stream, so that a cancelled call does not lose it.
+    fn catch_up(&mut self) -> Result<()> {
         let reader = self.tail.reader()?;
         tail::check_past(&reader, self.position)?;
-        self.missed = Some((reader.epoch(), changes::changes(reader, self.position).await?));
+        self.missed = Some((reader.epoch(), futures::stream::once(changes::changes(reader, self.position)).try_flatten().boxed()));
         self.next = None;
+        self.read = 0;
         Ok(())
     }
 }

@@ -1,5 +1,6 @@
 //! SUBSCRIBE: the changes of a relation as rows, for as long as the client reads, or in portions through a cursor.
 
+use crate::budget::Charge;
 use crate::feeds::Feed;
 use crate::outcome::{Outcome, RowStream, Tag};
 use crate::run::cursor;
@@ -8,22 +9,30 @@ use arrow::array::{ArrayRef, BooleanArray, Int64Array, RecordBatch, StringArray,
 use arrow::compute::concat_batches;
 use arrow::datatypes::SchemaRef;
 use eddyline_env::clock;
+use eddyline_protocol::Relation;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::plan::change;
+use eddyline_protocol::subscription::{EXACT_POSITIONS, Position};
 use eddyline_serving::Cancel;
-use eddyline_serving::feed::{From, News};
+use eddyline_serving::feed::{From, News, Part};
 use eddyline_sql::statement::{FeedBegin, FeedTo, Follow, Motion};
-use eddyline_types::{Epoch, Error, ObjectId, Result, SqlState};
+use eddyline_types::chunk::slice_bytes;
+use eddyline_types::{Epoch, Error, ErrorKind, ObjectId, Result, SqlState};
 use futures::StreamExt;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// The least time that a FETCH has for changes that are already committed: with a short timeout it would report none while there is a backlog.
+const BACKLOG_WAIT: Duration = Duration::from_secs(2);
+
 /// How changes become rows.
 #[derive(Clone)]
 struct Shape {
     output: SchemaRef,
+    /// The relation's columns in the output, by number.
+    columns: Vec<usize>,
     /// As RisingWave's cursors give them.
     has_op: bool,
     has_progress: bool,
@@ -31,9 +40,10 @@ struct Shape {
 }
 
 impl Shape {
-    fn of(follow: &Follow) -> Self {
+    fn of(follow: &Follow, relation: &Relation) -> Self {
         Shape {
             output: follow.output.clone(),
+            columns: (0..relation.columns.len()).filter(|c| !relation.columns[*c].hidden).collect(),
             has_op: follow.subscription.is_some()
                 && matches!(follow.to, FeedTo::Cursor(_))
                 && follow.output.field(0).name() != "eddy_epoch",
@@ -45,26 +55,37 @@ impl Shape {
     /// The rows of a piece of news; `None`: it has none.
     fn rows(&self, news: &News, position: Epoch) -> Result<Option<RecordBatch>> {
         match news {
-            News::Rows(rows) => self.batch(position, &vec![change::PUT; rows.num_rows()], rows, true).map(Some),
+            News::Rows(rows) => self.batch(position, &vec![change::PUT; rows.num_rows()], rows.columns().to_vec(), true).map(Some),
             News::Changes(part) if part.epoch > self.upto => Ok(None),
             News::Changes(part) if part.kinds.is_empty() && !self.has_progress => Ok(None),
             News::Changes(part) => {
-                let rows = self.batch(part.epoch, &part.kinds, &part.rows, false)?;
+                let rows = self.batch(part.epoch, &part.kinds, self.declared_columns(part), false)?;
                 Ok(Some(if self.has_progress && part.is_last {
                     concat_batches(&self.output, [&rows, &self.progress(part.epoch)?])?
                 } else {
                     rows
                 }))
             }
-            News::Begun | News::Nothing if self.has_progress => self.progress(position).map(Some),
+            News::Begun if self.has_progress => self.progress(position).map(Some),
+            News::Nothing if self.has_progress => self.progress(position.min(self.upto)).map(Some),
             News::Begun | News::Nothing => Ok(None),
         }
     }
 
-    fn batch(&self, epoch: Epoch, kinds: &[i16], rows: &RecordBatch, is_snapshot: bool) -> Result<RecordBatch> {
+    /// The columns that the client was told of: without those that were added since, and NULL for those that were dropped.
+    fn declared_columns(&self, part: &Part) -> Vec<ArrayRef> {
+        let first = if self.has_op { 0 } else { 2 + usize::from(self.has_progress) };
+        let fields = self.columns.iter().zip(&self.output.fields()[first..]);
+        let columns = fields.map(|(number, field)| match part.columns.iter().position(|c| c == number) {
+            Some(at) => part.rows.column(at).clone(),
+            None => new_null_array(field.data_type(), part.kinds.len()),
+        });
+        columns.collect()
+    }
+
+    fn batch(&self, epoch: Epoch, kinds: &[i16], mut columns: Vec<ArrayRef>, is_snapshot: bool) -> Result<RecordBatch> {
         let count = kinds.len();
         let number = |value: i64| Arc::new(Int64Array::from(vec![value; count])) as ArrayRef;
-        let mut columns = rows.columns().to_vec();
         if self.has_op {
             columns.push(Arc::new(kinds.iter().map(|kind| Some(op(*kind))).collect::<StringArray>()));
             let time = if is_snapshot { Arc::new(Int64Array::new_null(count)) } else { number(epoch.millis() as i64) };
@@ -77,8 +98,6 @@ impl Shape {
             own.push(Arc::new(Int64Array::from_iter_values(kinds.iter().map(|kind| if *kind > 0 { 1 } else { -1 }))));
             columns.splice(0..0, own);
         }
-        // A column that the relation got since is not among those that the client was told.
-        columns.truncate(self.output.fields().len());
         Ok(RecordBatch::try_new(self.output.clone(), columns)?)
     }
 
@@ -104,33 +123,51 @@ pub(crate) async fn follow(session: &mut Session, follow: &Follow, cancel: &Canc
     if let FeedTo::Cursor(name) = &follow.to {
         cursor::check_new(session, name)?;
     }
+    if follow.begin == FeedBegin::Last {
+        // Another frontend may have stored the position a moment ago.
+        session.frontend.coordinator().catch_up().await;
+    }
     let catalog = session.frontend.catalog();
     let relation =
         catalog.relations.get(&follow.relation).ok_or_else(|| Error::user(SqlState::UNDEFINED_TABLE, "the relation was dropped"))?;
-    let stored = follow.subscription.zip(match (&follow.to, follow.begin) {
-        (FeedTo::Cursor(name), FeedBegin::Last) => Some(name.clone()),
+    let subscription = follow.subscription.and_then(|id| catalog.relations.get(&id)?.subscription.as_ref());
+    let named = follow.subscription.zip(match (&follow.to, follow.begin) {
+        (FeedTo::Cursor(name), FeedBegin::Last) => Some(name),
         _ => None,
     });
-    let known = stored.as_ref().and_then(|(id, name)| catalog.relations.get(id)?.subscription.as_ref()?.cursors.get(name).copied());
+    let stored = named.map(|(id, name)| (id, session.stored_cursor_name(id, name)));
+    let acknowledged = stored.as_ref().and_then(|(_, key)| subscription?.position(key));
+    // Earlier releases stored every role's cursor under its plain name.
+    let known = acknowledged.or_else(|| subscription?.position(named?.1));
+    let start = subscription.map_or(Epoch::ZERO, |s| s.start);
     let from = match follow.begin {
         FeedBegin::Snapshot => From::Snapshot,
         FeedBegin::Now => From::Now,
-        FeedBegin::Oldest => From::Oldest,
+        FeedBegin::Oldest => From::Oldest(start),
         FeedBegin::Epoch(epoch) => From::After(Epoch(epoch)),
-        FeedBegin::Moment(millis) => From::After(Epoch(Epoch::from_millis(millis.saturating_add(1)).0 - 1)),
-        FeedBegin::Last => known.map_or(From::Now, From::After),
+        FeedBegin::Moment(millis) => {
+            let after = Epoch(Epoch::from_millis(millis.min(u64::MAX >> 17) + 1).0 - 1);
+            // Epochs may be ahead of the clock: a later moment is accepted if it is committed.
+            if millis <= clock::unix_millis() { From::Moment { after, start } } else { From::After(after) }
+        }
+        FeedBegin::Last => known.map_or(From::Now, From::Stored),
     };
     let feed = cancel.race(session.follow(relation, from)).await?;
-    let shape = Shape::of(follow);
+    let shape = Shape::of(follow, relation);
     let tag = match &follow.to {
         FeedTo::Rows => Tag::Rows("SELECT"),
         FeedTo::Copy(_) => Tag::Rows("COPY"),
         FeedTo::Cursor(name) => {
-            let mut cursor = FeedCursor { feed: Mutex::new(feed), shape, waiting: VecDeque::new(), stored, told: None };
-            if known.is_none() {
-                cursor.told = cursor.stored.as_ref().map(|_| cursor.feed.get_mut().position());
-                cursor.note(session).await?;
-            }
+            let mut cursor = FeedCursor {
+                fetched: known.unwrap_or(Position::after(feed.position())),
+                feed: Mutex::new(feed),
+                shape,
+                buffer: VecDeque::new(),
+                stored,
+                acknowledged,
+                failure: None,
+            };
+            cancel.race(cursor.acknowledge(session)).await?;
             session.feeds.insert(name.clone(), cursor);
             return Ok(Outcome::done(Tag::Plain(
                 if follow.subscription.is_some() { "DECLARE_SUBSCRIPTION_CURSOR" } else { "DECLARE CURSOR" }.into(),
@@ -170,17 +207,27 @@ fn rows(feed: Feed, shape: Shape, cancel: Cancel) -> RowStream {
     changes.flat_map(move |rows| futures::stream::iter([rows, Ok(empty.clone())])).boxed()
 }
 
-/// A cursor over changes.
+/// Rows that were read and not fetched.
+struct Buffered {
+    rows: RecordBatch,
+    /// With them, the client has all changes up to this epoch.
+    completes: Option<Epoch>,
+}
+
+/// A cursor over changes. Rows leave its buffer only when a FETCH can no longer fail.
 pub(crate) struct FeedCursor {
     /// Never locked, as in other cursors: the session is shareable so.
     feed: Mutex<Feed>,
     shape: Shape,
-    /// Rows that were read and not fetched.
-    waiting: VecDeque<RecordBatch>,
+    buffer: VecDeque<Buffered>,
     /// The subscription that remembers how far the cursor is, and its name there.
     stored: Option<(ObjectId, String)>,
-    /// What was fetched is all up to this epoch; not yet remembered.
-    told: Option<Epoch>,
+    /// After the last row that was fetched.
+    fetched: Position,
+    /// What the subscription remembers.
+    acknowledged: Option<Position>,
+    /// An error that may have cost rows: every later FETCH repeats it, so that none skips them.
+    failure: Option<Error>,
 }
 
 impl FeedCursor {
@@ -189,50 +236,81 @@ impl FeedCursor {
         &self.shape.output
     }
 
-    /// Who asks for more has done with what he got.
-    async fn note(&mut self, session: &Session) -> Result<()> {
-        let (Some((relation, cursor)), Some(epoch)) = (self.stored.clone(), self.told) else { return Ok(()) };
-        let change = CatalogChange::SetCursor { relation, cursor, epoch: Some(epoch) };
+    /// Stores the position after the rows that were fetched.
+    async fn acknowledge(&mut self, session: &Session) -> Result<()> {
+        let Some((relation, cursor)) = self.stored.clone().filter(|_| self.acknowledged != Some(self.fetched)) else { return Ok(()) };
+        let Position { epoch, rows } = self.fetched;
+        let change = if session.frontend.catalog().codec >= EXACT_POSITIONS {
+            CatalogChange::AdvanceCursor { relation, cursor, epoch, rows }
+        } else {
+            CatalogChange::SetCursor { relation, cursor, epoch: Some(epoch) }
+        };
         session.frontend.coordinator().change_catalog(change).await?;
-        self.told = None;
+        self.acknowledged = Some(self.fetched);
         Ok(())
     }
 
-    /// Up to so many rows: all that is committed now, or the first ones that come within the time.
-    async fn fetch(&mut self, most: usize, wait: Option<Duration>) -> Result<RecordBatch> {
-        let (start, newest) = (clock::now(), self.feed.get_mut().newest()?);
-        let (mut found, mut left) = (vec![], most);
-        while left > 0 {
-            if let Some(rows) = self.waiting.pop_front() {
-                let count = left.min(rows.num_rows());
-                if count < rows.num_rows() {
-                    self.waiting.push_front(rows.slice(count, rows.num_rows() - count));
-                }
-                found.push(rows.slice(0, count));
-                left -= count;
-                continue;
-            }
-            if self.feed.get_mut().has_told(self.shape.upto) {
-                break;
-            }
-            let news = if !self.feed.get_mut().has_told(newest) {
-                self.feed.get_mut().next().await?
-            } else if let (true, Some(wait)) = (found.is_empty(), wait) {
-                match clock::timeout(wait.saturating_sub(start.elapsed()), self.feed.get_mut().next()).await {
-                    Some(news) => news?,
-                    None => break,
-                }
-            } else {
-                break;
+    /// Buffers up to so many rows: all that is committed now, or the first ones that come within the time. May be dropped at any point.
+    async fn fill(&mut self, most: usize, wait: Option<Duration>, mut memory: Charge) -> Result<()> {
+        let mut count: usize = self.buffer.iter().map(|buffered| buffered.rows.num_rows()).sum();
+        if let Some(failure) = &self.failure {
+            return if count > 0 { Ok(()) } else { Err(failure.clone()) };
+        }
+        let start = clock::now();
+        let newest = self.feed.get_mut().newest()?;
+        let mut bytes: usize = self.buffer.iter().map(|buffered| slice_bytes(&buffered.rows)).sum();
+        while count < most && !self.feed.get_mut().has_told(self.shape.upto) {
+            memory.resize(bytes)?;
+            let limit = match wait {
+                _ if !self.feed.get_mut().has_told(newest) => wait.map(|wait| wait.max(BACKLOG_WAIT)),
+                Some(wait) if count == 0 => Some(wait),
+                _ => break,
             };
-            let position = self.feed.get_mut().position();
-            self.waiting.extend(self.shape.rows(&news, position)?.filter(|rows| rows.num_rows() > 0));
+            let read = match limit.map(|limit| limit.saturating_sub(start.elapsed())) {
+                None => Some(self.read().await),
+                Some(Duration::ZERO) => None,
+                Some(left) => clock::timeout(left, self.read()).await,
+            };
+            let Some(buffered) = read.transpose()? else { break };
+            count += buffered.rows.num_rows();
+            bytes += slice_bytes(&buffered.rows);
+            match self.buffer.back_mut().filter(|_| buffered.rows.num_rows() == 0) {
+                Some(last) => last.completes = buffered.completes.or(last.completes),
+                None => self.buffer.push_back(buffered),
+            }
         }
-        let position = self.feed.get_mut().position();
-        if self.waiting.is_empty() && self.feed.get_mut().has_told(position) {
-            self.told = Some(position);
+        Ok(())
+    }
+
+    async fn read(&mut self) -> Result<Buffered> {
+        let feed = self.feed.get_mut();
+        let rows = feed.next().await.and_then(|news| self.shape.rows(&news, feed.position()));
+        // The feed resumes after an outage.
+        let rows = rows.inspect_err(|error| self.failure = (error.kind() != ErrorKind::Unavailable).then(|| error.clone()))?;
+        let rows = rows.unwrap_or_else(|| RecordBatch::new_empty(self.shape.output.clone()));
+        Ok(Buffered { rows, completes: Some(feed.position()).filter(|position| feed.has_told(*position)) })
+    }
+
+    /// Removes up to so many rows from the buffer.
+    fn take(&mut self, most: usize) -> Result<RecordBatch> {
+        let mut slices = Vec::new();
+        let mut left = most;
+        for buffered in &self.buffer {
+            let count = left.min(buffered.rows.num_rows());
+            slices.push(buffered.rows.slice(0, count));
+            left -= count;
         }
-        Ok(concat_batches(&self.shape.output, &found)?)
+        let taken = concat_batches(&self.shape.output, &slices)?;
+        for count in slices.iter().map(RecordBatch::num_rows) {
+            let Some(Buffered { rows, completes }) = self.buffer.pop_front() else { break };
+            self.fetched.rows += count as u64;
+            if count < rows.num_rows() {
+                self.buffer.push_front(Buffered { rows: rows.slice(count, rows.num_rows() - count), completes });
+                break;
+            }
+            self.fetched = completes.map_or(self.fetched, Position::after);
+        }
+        Ok(taken)
     }
 }
 
@@ -244,10 +322,11 @@ pub(crate) async fn fetch(session: &mut Session, name: &str, motion: Motion, wai
     // While it is away nobody else can ask for it: a session runs one statement at a time.
     let mut cursor = session.feeds.remove(name).ok_or_else(|| Error::internal("the cursor is gone"))?;
     let most = count.map_or(usize::MAX, |count| usize::try_from(count).unwrap_or(usize::MAX));
-    let fetched = match cursor.note(session).await {
-        Ok(()) => cancel.race(cursor.fetch(most, wait)).await,
-        Err(error) => Err(error),
-    };
+    let filled = cancel.race(async {
+        cursor.acknowledge(session).await?;
+        cursor.fill(most, wait, session.account.charge()).await
+    });
+    let fetched = filled.await.and_then(|()| cursor.take(most));
     session.feeds.insert(name.to_owned(), cursor);
     Ok(Outcome::batch(Tag::Rows("FETCH"), fetched?))
 }
@@ -257,7 +336,7 @@ pub(crate) async fn close(session: &mut Session, name: Option<&str>) -> Result<(
     let closed: Vec<String> = session.feeds.keys().filter(|known| name.is_none_or(|name| name == *known)).cloned().collect();
     for name in closed {
         if let Some(mut cursor) = session.feeds.remove(&name) {
-            cursor.note(session).await?;
+            cursor.acknowledge(session).await?;
             session.feeds.insert(name, cursor);
         }
     }

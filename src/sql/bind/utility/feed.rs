@@ -10,7 +10,6 @@ use eddyline_protocol::{Relation, RelationKind};
 use eddyline_types::value_parse::parse_column;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{ObjectName, Spanned};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -67,7 +66,7 @@ pub(crate) fn bind_subscription(binder: &Binder<'_>, tree: &SubscriptionTree) ->
     };
     let retention = tree.options.get("retention").map_or(Ok(RETENTION), |text| duration("retention", text))?;
     relation.depends_on = vec![of.id];
-    relation.subscription = Some(Subscription { of: of.id, retention_ms: retention.as_millis() as u64, cursors: BTreeMap::new() });
+    relation.subscription = Some(Subscription { of: of.id, retention_ms: retention.as_millis() as u64, ..Subscription::default() });
     let if_not_exists = tree.if_not_exists;
     let create = CreateRelation { relation, graph: None, exists: false, if_not_exists, notices: Vec::new(), sequences: Vec::new() };
     Ok(Bound::CreateRelation(Box::new(create)))
