@@ -2,6 +2,8 @@
 //!
 //! `tests/it/conformance.rs` compares the results of queries with and without each optional rule.
 
+mod barrier;
+
 use crate::walk::Walk;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, FunctionalDependencies, Result};
@@ -71,6 +73,7 @@ impl OptimizerRule for Guarded {
 
     fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
         match (self.name(), plan) {
+            ("push_down_filter", plan) if barrier::is_filtered(&plan) => barrier::push_leakproof(plan, |plan| self.0.rewrite(plan, config)),
             // It would move a constant condition below the aggregate.
             ("push_down_filter", plan) if filters_total(&plan) => Ok(Transformed::no(plan)),
             // These two trust functional dependencies, which DataFusion keeps through Unnest and outer joins.
