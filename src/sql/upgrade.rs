@@ -38,10 +38,8 @@ pub fn repaired_defaults(table: &Relation) -> Option<(Relation, Vec<String>)> {
 }
 
 /// Releases up to cabf067 did not mark a watermark over `proctime()`. Returns the change that does; `None` if the relation needs none.
-/// A table with that column in its primary key stays as it is, since it would need a plan with other fragments.
 pub fn mark_processing_time(old: &Relation) -> Result<Option<CatalogChange>> {
-    let needs_mark = |column: usize| !old.key.contains(&column) && is_processing_time(&old.columns[column]);
-    if !old.time.watermark.as_ref().is_some_and(|def| !def.is_processing_time && needs_mark(def.column)) {
+    if !old.time.watermark.as_ref().is_some_and(|def| !def.is_processing_time && is_processing_time(&old.columns[def.column])) {
         return Ok(None);
     }
     let mut new = old.clone();

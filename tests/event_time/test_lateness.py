@@ -111,7 +111,7 @@ def test_alter_table_sets_the_options_of_a_watermark(server):
     server.run("ALTER TABLE taps RENAME TO renamed", "FLUSH")
     server.kill()
     server.start()
-    assert "ALTER TABLE renamed SET (watermark.idle_timeout = 'off'" in server.rows("SHOW CREATE TABLE renamed")[0][-1]
+    assert """ALTER TABLE "renamed" SET (watermark.idle_timeout = 'off'""" in server.rows("SHOW CREATE TABLE renamed")[0][-1]
     assert "idle timeout" in server.refusal("ALTER TABLE renamed SET watermark.advance_when_idle = 'true'")[1]
     server.run(f"ALTER TABLE renamed SET ({QUICK}, watermark.advance_when_idle = true)")
     closed(server, {10: 2})
@@ -166,7 +166,7 @@ def test_a_table_waits_for_the_slowest_split_of_its_sink(server, broker):
     value(server, "w", "w", 100 * 10**6)
 
 
-STAMPED = "CREATE TABLE stamped (n INT, at TIMESTAMPTZ AS {}, {} WATERMARK FOR at AS at) APPEND ONLY"
+STAMPED = "CREATE TABLE stamped (n INT, at TIMESTAMPTZ AS {}, WATERMARK FOR at AS at) APPEND ONLY"
 
 
 def commit_after_a_later_row(server):
@@ -176,9 +176,9 @@ def commit_after_a_later_row(server):
         server.run("INSERT INTO stamped VALUES (-1)")
 
 
-@pytest.mark.parametrize(("stamp", "key"), [("proctime()", ""), ("proctime() - INTERVAL '1 hour'", ""), ("proctime()", "PRIMARY KEY (n, at),")])
-def test_rows_stamped_with_proctime_are_never_late(server, stamp, key):
-    server.run(STAMPED.format(stamp, key), "CREATE MATERIALIZED VIEW counts AS SELECT at, count(*) FROM stamped GROUP BY at EMIT ON WINDOW CLOSE")
+@pytest.mark.parametrize("stamp", ["proctime()", "proctime() - INTERVAL '1 hour'"])
+def test_rows_stamped_with_proctime_are_never_late(server, stamp):
+    server.run(STAMPED.format(stamp), "CREATE MATERIALIZED VIEW counts AS SELECT at, count(*) FROM stamped GROUP BY at EMIT ON WINDOW CLOSE")
 
     def write(writer):
         with psycopg.connect(server.url, autocommit=True) as connection:
@@ -190,8 +190,6 @@ def test_rows_stamped_with_proctime_are_never_late(server, stamp, key):
     commit_after_a_later_row(server)
     assert server.rows("INSERT INTO stamped VALUES (9) RETURNING at") == server.rows("SELECT at FROM stamped WHERE n = 9")
     assert server.rows(f"SELECT count(*), (SELECT sum(count) FROM counts), ({LATE}) FROM stamped") == [("364", "363", "0")]
-    for (time,) in server.rows("SELECT at FROM stamped WHERE n = -1"):
-        assert server.rows(f"SELECT DISTINCT n FROM stamped WHERE n = -1 AND at = '{time}'") == [("-1",)]
 
 
 @pytest.mark.parametrize("op", [">", ">=", "<", "="])

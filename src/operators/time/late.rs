@@ -13,7 +13,7 @@ use crate::state::write::StateTable;
 use crate::{OpContext, Operator, StateRequest, StateRows, Step};
 use arrow::array::{ArrayRef, AsArray, BooleanArray, Int32Array, Int64Array};
 use arrow::compute::min;
-use arrow::datatypes::{DataType, Schema};
+use arrow::datatypes::Schema;
 use eddyline_expr::CompiledExpr;
 use eddyline_expr::time_frames::{self, integers};
 use eddyline_protocol::plan::{LateColumn, LateRowsNode, WatermarkLabel};
@@ -72,22 +72,6 @@ impl SetAside {
     }
 }
 
-/// What a processing time below the watermark becomes.
-#[derive(Clone, Copy)]
-enum Restamp {
-    Watermark,
-    /// In a primary key, equal times would overwrite rows. Each gets the microsecond after this one, or after the watermark.
-    Distinct(i64),
-}
-
-impl Restamp {
-    fn next(&mut self, watermark: i64) -> i64 {
-        let Restamp::Distinct(last) = self else { return watermark };
-        *last = watermark.max(*last).saturating_add(1);
-        *last
-    }
-}
-
 /// The watermark of one column.
 struct SettledWatermark {
     plan: LateColumn,
@@ -101,7 +85,7 @@ struct SettledWatermark {
     is_declared: bool,
     /// The bounds of closing windows that depend on it.
     closing: Vec<CompiledBound>,
-    restamp: Option<Restamp>,
+    is_processing_time: bool,
     unit_check: Option<UnitCheck>,
     /// A stored value in a wrong unit was discarded, and that is not recorded yet.
     was_reset: bool,
@@ -115,9 +99,6 @@ impl SettledWatermark {
         let def = graph.watermark_def(plan.origin);
         let data_type = input.field(plan.column).data_type();
         let closing = graph.closing_bounds().filter(|bound| bound.0.iter().any(|term| term.origin == plan.origin));
-        let stored = graph.materialized().and_then(|table| graph.table(table)).filter(|table| table.schema.fields() == input.fields());
-        let is_key = stored.is_some_and(|table| table.key_columns().contains(&plan.column));
-        let restamp = if is_key && matches!(data_type, DataType::Timestamp(..)) { Restamp::Distinct(UNKNOWN) } else { Restamp::Watermark };
         Ok(SettledWatermark {
             plan: plan.clone(),
             time: UNKNOWN,
@@ -127,7 +108,7 @@ impl SettledWatermark {
             lateness: 0,
             is_declared: def.is_some(),
             closing: closing.map(CompiledBound::new).collect::<Result<_>>()?,
-            restamp: def.filter(|def| def.is_processing_time).map(|_| restamp),
+            is_processing_time: def.is_some_and(|def| def.is_processing_time),
             unit_check: UnitCheck::new(graph, plan, data_type)?,
             was_reset: false,
             idle_since: None,
@@ -224,8 +205,8 @@ impl Operator for LateRows {
             if !is_late(min(&times)) {
                 continue;
             }
-            if let Some(restamp) = column.restamp.as_mut().filter(|_| column.time != ENDED) {
-                let raised = times.iter().map(|time| if is_late(time) { Some(restamp.next(column.time)) } else { time }).collect();
+            if column.is_processing_time && column.time != ENDED {
+                let raised = times.iter().map(|time| time.map(|time| time.max(column.time))).collect();
                 let mut columns = chunk.batch().columns().to_vec();
                 columns[column.plan.column] = time_frames::times(&raised, chunk.column(column.plan.column).data_type())?;
                 chunk = chunk.with_columns(chunk.schema(), columns)?;

@@ -160,16 +160,10 @@ pub(crate) fn table_graph(relation: &Relation) -> Result<FragmentGraph> {
         watermark.map_or(Ok(()), |(def, origin)| builder.push_watermark(&mut open, relation, def, origin))?;
         feeds.push(builder.close(open));
     }
-    // A key that is stamped again may belong to another shard afterwards.
-    let restamps_key = watermark.is_some_and(|(def, _)| def.is_processing_time && relation.key.contains(&def.column));
-    let mut open = builder.receive(&feeds, stored.clone(), if restamps_key { Vec::new() } else { relation.key.clone() })?;
+    let mut open = builder.receive(&feeds, stored.clone(), relation.key.clone())?;
     if let Some((def, origin)) = watermark {
         let column = LateColumn { column: def.column, position: def.column, origin, follows: Vec::new() };
         builder.push_late_rows(&mut open, relation, vec![column], None)?;
-    }
-    if restamps_key {
-        let stamped = builder.close(open);
-        open = builder.receive(&[stamped], stored.clone(), relation.key.clone())?;
     }
     builder.expiries.extend(retention(relation));
     builder.push_table(MAIN_TABLE, relation.name.clone(), stored.clone(), relation.key.clone(), relation.key.len());
