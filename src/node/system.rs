@@ -1,6 +1,6 @@
 //! What the system catalog shows of this node: figures, domains, barriers, files.
 //!
-//! The catalog's tables are read synchronously, meta answers asynchronously: a task keeps a copy that is at most a second old.
+//! The catalog's tables are read synchronously, meta answers asynchronously: a task keeps a copy that is at most a second old. A query fetches the shards' figures itself.
 
 use super::figures::Figures;
 use super::services::Nodes;
@@ -15,12 +15,15 @@ use eddyline_serving::system::{BarrierRow, DomainRow, NodeRow, OperatorRow, Sett
 use eddyline_store::Store;
 use eddyline_store::compactions::Compaction;
 use eddyline_types::NodeId;
+use futures::future::BoxFuture;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 /// Age of what is shown of meta.
 const REFRESH: Duration = Duration::from_secs(1);
+/// How long a query waits for fresh figures; after that it shows the copy.
+const QUERY_WAIT: Duration = Duration::from_millis(500);
 /// A node of which the leader has not heard for so long is away.
 const AWAY_MS: u64 = 5_000;
 
@@ -30,6 +33,8 @@ struct Copy {
     barriers: Vec<BarrierRecord>,
     /// Of all compute nodes.
     figures: Figures,
+    /// When they were asked for.
+    figures_asked: Option<clock::Instant>,
 }
 
 /// See the module's documentation.
@@ -37,7 +42,8 @@ pub struct NodeSystem {
     meta: Meta,
     /// `None`: this node runs no shards.
     worker: Option<Worker>,
-    is_alone: bool,
+    /// The ways to the nodes of a cluster.
+    others: Option<Arc<Nodes>>,
     store: Store,
     copy: Arc<Mutex<Copy>>,
     settings: Vec<SettingRow>,
@@ -49,15 +55,14 @@ pub struct NodeSystem {
 impl NodeSystem {
     /// Starts the task that keeps the copy. `others`: the ways to the nodes of a cluster, if this one shows what they do.
     pub fn new(config: &Config, meta: Meta, worker: Option<Worker>, store: Store, others: Option<Arc<Nodes>>) -> Self {
-        let is_alone = others.is_none();
         let copy = Arc::new(Mutex::new(Copy::default()));
         let stop = CancellationToken::new();
-        spawn::task("system-state", refresh(meta.clone(), others, copy.clone(), stop.clone()));
+        spawn::task("system-state", refresh(meta.clone(), others.clone(), copy.clone(), stop.clone()));
         let settings = config.rows().into_iter().map(|(name, value)| SettingRow { name, value, source: String::new() }).collect();
         NodeSystem {
             meta,
             worker,
-            is_alone,
+            others,
             store,
             copy,
             settings,
@@ -75,7 +80,7 @@ impl NodeSystem {
     /// What shards do: of this process, or of all.
     fn figures<T>(&self, own: impl FnOnce(&Worker) -> T, of_all: impl FnOnce(&Figures) -> T) -> T {
         match &self.worker {
-            Some(worker) if self.is_alone => own(worker),
+            Some(worker) if self.others.is_none() => own(worker),
             _ => self.with(|copy| of_all(&copy.figures)),
         }
     }
@@ -85,16 +90,24 @@ impl NodeSystem {
     }
 }
 
+async fn fetch_figures(meta: &Meta, others: Option<&Nodes>, copy: &Mutex<Copy>) {
+    let Some(nodes) = others else { return };
+    let asked = Some(clock::now());
+    let figures = Figures::of_all(meta, nodes).await;
+    let mut copy = copy.lock().unwrap_or_else(PoisonError::into_inner);
+    if copy.figures_asked <= asked {
+        copy.figures = figures;
+        copy.figures_asked = asked;
+    }
+}
+
 async fn refresh(meta: Meta, others: Option<Arc<Nodes>>, copy: Arc<Mutex<Copy>>, stop: CancellationToken) {
     loop {
-        let figures = match &others {
-            Some(nodes) => Figures::of_all(&meta, nodes).await,
-            None => Figures::default(),
-        };
+        fetch_figures(&meta, others.as_deref(), &copy).await;
         let (status, barriers) = (meta.status().await, meta.barriers().await);
         {
             let mut copy = copy.lock().unwrap_or_else(PoisonError::into_inner);
-            (copy.status, copy.figures) = (status.ok(), figures);
+            copy.status = status.ok();
             copy.barriers = barriers.unwrap_or_default();
         }
         if stop.run_until_cancelled(clock::sleep(REFRESH)).await.is_none() {
@@ -104,6 +117,12 @@ async fn refresh(meta: Meta, others: Option<Arc<Nodes>>, copy: Arc<Mutex<Copy>>,
 }
 
 impl SystemState for NodeSystem {
+    fn refresh(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {
+            clock::timeout(QUERY_WAIT, fetch_figures(&self.meta, self.others.as_deref(), &self.copy)).await;
+        })
+    }
+
     fn job_figures(&self) -> JobFigures {
         self.figures(Worker::figures, |f| f.jobs.clone())
     }
