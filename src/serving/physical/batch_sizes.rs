@@ -32,6 +32,8 @@ use std::sync::Arc;
 
 /// Rows of a batch, unless they are wide.
 const DEFAULT_ROWS: usize = 8192;
+/// The same for an operator with side effects, which gets no second attempt.
+const SIDE_EFFECT_ROWS: usize = 256;
 
 /// The batch sizes of one query, over all its attempts. Cheap to clone.
 #[derive(Clone, Default)]
@@ -94,6 +96,7 @@ impl BatchSizes {
                 return Ok(Transformed::no(node));
             };
             let rows = inherited.min(learnt.rows.get(&position).copied().unwrap_or(DEFAULT_ROWS)).min(rows_that_fit(constant_bytes));
+            let rows = if has_side_effects { rows.min(SIDE_EFFECT_ROWS) } else { rows };
             below.push(rows);
             Watched { sizes: self.clone(), attempt: learnt.attempt, position, rows, holds }.around(node).map(Transformed::yes)
         });
