@@ -121,7 +121,7 @@ fn describe(app: &App, request: &HttpRequest, catalog: &Catalog, relation: &Rela
         key: key.map(|c| c.name.clone()).collect(),
         append_only: relation.append_only,
         depends_on: relation.depends_on.iter().filter_map(|id| catalog.relations.get(id)).map(|r| r.name.clone()).collect(),
-        definition: relation.definition.clone(),
+        definition: eddyline_session::redacted_definition(relation),
         created_ms: relation.created_ms,
         status,
         reason,

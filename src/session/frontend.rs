@@ -15,7 +15,7 @@ use crate::variables::Variables;
 use eddyline_connect::Vault;
 use eddyline_connect::access::Access;
 use eddyline_protocol::control::{DmlSink, JobFigures};
-use eddyline_protocol::{Catalog, ConnectorSpec, Frontiers};
+use eddyline_protocol::{Catalog, Frontiers};
 use eddyline_serving::system::capture;
 use eddyline_serving::system::watermarks::{WatermarkRow, watermark_rows};
 use eddyline_serving::system::{AuditRow, SessionRow, SystemState};
@@ -212,11 +212,6 @@ impl Frontend {
         self.inner.node
     }
 
-    /// A connector's options with the values of the secrets that they name: for who connects, and for nobody else.
-    pub fn with_secrets(&self, spec: &ConnectorSpec) -> Result<ConnectorSpec> {
-        self.inner.vault.reveal(spec, &self.catalog().secrets)
-    }
-
     /// Opens a session. Errors: unknown database (3D000), too many sessions (53300), an invalid setting (22023).
     pub fn open(&self, options: SessionOptions) -> Result<Session> {
         Session::open(self.clone(), options)
@@ -373,6 +368,10 @@ struct WithSessions {
 }
 
 impl SystemState for WithSessions {
+    fn refresh(&self) -> futures::future::BoxFuture<'_, ()> {
+        self.system.refresh()
+    }
+
     fn job_figures(&self) -> JobFigures {
         self.system.job_figures()
     }

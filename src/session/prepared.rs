@@ -197,7 +197,7 @@ impl<'a> Binder<'a> {
             database: self.session.database(),
         };
         let reader = CatalogReader { database: self.session.database(), user: self.session.user(), view_options: Parsed::view_options };
-        let schemas = self.frontend.serving().system().seen_through(self.session.view.clone(), reader);
+        let schemas = self.frontend.serving().system().seen_through(crate::connectors::RedactedView::of(&self.session.view), reader);
         let system = Hook { schemas, facts, session: self.session, functions: OnceLock::new() };
         let context = BindContext {
             catalog: &self.catalog,

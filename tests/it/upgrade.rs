@@ -131,6 +131,22 @@ async fn vector_indexes_embeddings_and_histories_are_stored() {
 }
 
 #[tokio::test]
+async fn databases_keep_their_privileges_and_cursors_their_positions() {
+    // Codec 16 stored a cursor's position only between commits.
+    for (release, unread) in [("codec-16", 2), ("codec-17", 1)] {
+        let dir = copy_of(&format!("privileges/{release}"));
+        let server = Server::start(dir.path());
+        check(&server, "privileges", release).await;
+        let client = server.connect().await;
+        run(&client, "DECLARE reader SUBSCRIPTION CURSOR FOR changes SINCE last").await;
+        assert_eq!(rows(&client, "FETCH 10 FROM reader").await.len(), unread, "{release}");
+        let app = crate::privileges::connect_to(&server, "root", "app").await.expect("connects");
+        run(&app, "CREATE TABLE later (k int)").await;
+        assert_eq!(value(&app, "SELECT has_table_privilege('ann', 'later', 'SELECT')").await, "t", "{release}");
+    }
+}
+
+#[tokio::test]
 async fn the_backups_of_every_release_restore() {
     for release in ["b363a0d-backup", "codec-11"] {
         let dir = tempfile::tempdir().expect("a folder");

@@ -2,7 +2,7 @@
 
 use super::Origin;
 use super::state::ShardRow;
-use super::table::{LazyTable, flag, int, long, maybe_text, schema, text, time, timestamptz};
+use super::table::{LazyTable, LiveTable, flag, int, long, maybe_text, schema, text, time, timestamptz};
 use arrow::datatypes::DataType;
 use datafusion::catalog::TableProvider;
 use datafusion::scalar::ScalarValue;
@@ -39,8 +39,9 @@ pub const NAMES: &[&str] = &[
 
 /// A table by its name.
 pub(crate) fn table(origin: &Origin, name: &str) -> Option<Arc<dyn TableProvider>> {
+    let system = origin.system.clone();
     let origin = origin.clone();
-    Some(match name {
+    let table = match name {
         "jobs" => jobs(origin),
         "fragments" => fragments(origin),
         "shards" => shards(origin),
@@ -62,7 +63,9 @@ pub(crate) fn table(origin: &Origin, name: &str) -> Option<Arc<dyn TableProvider
         "audit" => super::audit::audit(origin),
         "tokens" => super::rights::tokens(origin),
         _ => return None,
-    })
+    };
+    let is_live = matches!(name, "jobs" | "shards" | "operators" | "sources" | "sinks" | "cdc_sources" | "cdc_tables" | "watermarks");
+    Some(if is_live { Arc::new(LiveTable { table, system }) } else { table })
 }
 
 fn status(status: &JobStatus) -> (&'static str, Option<&str>) {

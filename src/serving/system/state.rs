@@ -9,6 +9,11 @@ use std::sync::Arc;
 
 /// Figures of a node. Every method answers from memory and at once; what a node does not know is empty.
 pub trait SystemState: Send + Sync + 'static {
+    /// The one method that waits: it fetches the figures of other nodes' shards, so that a query sees the effects of earlier statements.
+    fn refresh(&self) -> futures::future::BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
+
     /// Figures of running jobs.
     fn job_figures(&self) -> JobFigures {
         JobFigures::new()

@@ -60,6 +60,40 @@ impl TableProvider for LazyTable {
     }
 }
 
+/// A table with figures of shards, which are refreshed before each scan.
+pub(super) struct LiveTable {
+    pub table: Arc<dyn TableProvider>,
+    pub system: Arc<dyn super::SystemState>,
+}
+
+impl std::fmt::Debug for LiveTable {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.table.fmt(f)
+    }
+}
+
+#[async_trait]
+impl TableProvider for LiveTable {
+    fn schema(&self) -> SchemaRef {
+        self.table.schema()
+    }
+
+    fn table_type(&self) -> TableType {
+        self.table.table_type()
+    }
+
+    async fn scan(
+        &self,
+        session: &dyn Session,
+        projection: Option<&Vec<usize>>,
+        filters: &[Expr],
+        limit: Option<usize>,
+    ) -> DfResult<Arc<dyn ExecutionPlan>> {
+        self.system.refresh().await;
+        self.table.scan(session, projection, filters, limit).await
+    }
+}
+
 /// Rows of a table, column by column. A row names the columns that it has a value for; the others are NULL, or the type's zero if NULL is not allowed.
 pub struct Rows {
     schema: SchemaRef,

@@ -194,6 +194,7 @@ pub(super) fn refuse_append_only_key() -> Error {
 
 /// A table that has its columns.
 pub(super) fn finish_table(binder: &Binder<'_>, tree: &CreateTree, mut relation: Relation) -> Result<Bound> {
+    binder.pin_column_expressions(&mut relation);
     let sequences = sequences::of_columns(binder, tree, &mut relation)?;
     relation.append_only = tree.append_only;
     sequences::check_defaults(binder, &relation.columns)?;

@@ -2,8 +2,9 @@
 
 use crate::bind::names::folded;
 use crate::bind::options::ViewOptions;
-use crate::bind::{Dependencies, stored_names};
+use crate::bind::{Binder, Dependencies, stored_names};
 use crate::parse::{Tree, fold, parse, walk};
+use eddyline_expr::registry;
 use eddyline_protocol::catalog::DEFAULT_SCHEMA;
 use eddyline_protocol::{Catalog, Relation, RelationKind};
 use eddyline_types::identifier::quote_ident;
@@ -49,6 +50,26 @@ fn byte_of(text: &str, at: Location) -> usize {
 
 /// A query or an expression of a stored relation. Relations, functions, types and sequences get their schema unless `path` finds them.
 pub fn qualified(text: &str, catalog: &Catalog, of: Option<&Relation>, path: &[String]) -> String {
+    let option = of.and_then(|of| ViewOptions::of(of).search_path);
+    let written = stored_names::search_path(of.map_or(DEFAULT_SCHEMA, |of| &of.schema_name), option.as_deref());
+    let dependencies = of.map(|of| Dependencies::of(of, catalog)).unwrap_or_default();
+    qualified_as_written(text, catalog, &written, &dependencies, path)
+}
+
+impl Binder<'_> {
+    /// Qualifies the names in a table's new expressions if the session's search path gives them another meaning than the table's.
+    pub(super) fn pin_column_expressions(&self, table: &mut Relation) {
+        let stored = stored_names::search_path(&table.schema_name, None);
+        let on = |text: &str, written: &[String]| qualified_as_written(text, self.context.catalog, written, &Dependencies::default(), &[]);
+        for text in table.columns.iter_mut().flat_map(|column| column.default.iter_mut().chain(&mut column.generated)) {
+            if text.contains('(') && on(text, self.context.search_path) != on(text, &stored) {
+                *text = on(text, self.context.search_path);
+            }
+        }
+    }
+}
+
+fn qualified_as_written(text: &str, catalog: &Catalog, written: &[String], dependencies: &Dependencies, path: &[String]) -> String {
     let mut tables = TableNames::default();
     for statement in parse(text).unwrap_or_default() {
         if let Tree::Sql(tree) = &statement.tree {
@@ -58,15 +79,12 @@ pub fn qualified(text: &str, catalog: &Catalog, of: Option<&Relation>, path: &[S
     let mut tokens = Tokenizer::new(&PostgreSqlDialect {}, text).tokenize_with_location().unwrap_or_default();
     tokens.retain(|token| !matches!(token.token, Token::Whitespace(_)));
     let word = |at: usize| tokens.get(at).map(|token| token.token.to_string().to_lowercase()).unwrap_or_default();
-    let option = of.and_then(|of| ViewOptions::of(of).search_path);
-    let written = stored_names::search_path(of.map_or(DEFAULT_SCHEMA, |of| &of.schema_name), option.as_deref());
-    let dependencies = of.map(|of| Dependencies::of(of, catalog)).unwrap_or_default();
     let named = |name: &str, kind: Option<RelationKind>| {
         let is_it = |found: &Relation| {
             found.function.as_ref().map_or(&found.name, |function| &function.name) == name && kind.is_none_or(|kind| kind == found.kind)
         };
         let in_schema = |schema: &str| catalog.relations.values().find(|found| found.schema_name == schema && is_it(found));
-        dependencies.lookup_order(name, &written).into_iter().find_map(in_schema)
+        dependencies.lookup_order(name, written).into_iter().find_map(in_schema)
     };
     let mut result = text.to_owned();
     for (at, token) in tokens.iter().enumerate().rev() {
@@ -75,13 +93,14 @@ pub fn qualified(text: &str, catalog: &Catalog, of: Option<&Relation>, path: &[S
             Token::SingleQuotedString(name)
                 if word(at + 2) == "regclass" || ["nextval", "currval"].contains(&&*word(at.wrapping_sub(2))) =>
             {
-                (catalog.named(name, &written).filter(|_| !name.contains('.')), 1)
+                (catalog.named(name, written).filter(|_| !name.contains('.')), 1)
             }
             Token::Word(name) if before != "." && word(at + 1) != "." => {
                 let name = fold(&name.value, name.quote_style.is_some());
                 let found = match () {
                     () if tables.places.contains(&token.span.start) => named(&name, None).filter(|_| !tables.common.contains(&name)),
-                    () if word(at + 1) == "(" => named(&name, Some(RelationKind::Function)),
+                    // A built-in function comes first on every path.
+                    () if word(at + 1) == "(" && registry::offered(&name).is_none() => named(&name, Some(RelationKind::Function)),
                     () if before == "::" || before == "as" && word(at + 1) == ")" => named(&name, Some(RelationKind::Type)),
                     () => None,
                 };

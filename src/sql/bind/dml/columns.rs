@@ -1,12 +1,13 @@
 //! The table that a statement changes, and the values of columns that it does not give.
 
-use crate::bind::ddl::sequences;
+use crate::bind::ddl::{qualify, sequences};
 use crate::bind::expr::{Typed, null};
 use crate::bind::query::scope::{FromItem, NameScope, ScopeColumn};
 use crate::bind::query::{QueryBinder, RowOrder, plans, refuse};
 use crate::bind::{Binder, output};
 use datafusion::common::DFSchema;
 use datafusion::logical_expr::{EmptyRelation, Expr, LogicalPlan};
+use eddyline_protocol::catalog::DEFAULT_SCHEMA;
 use eddyline_protocol::{ColumnDef, Relation, RelationKind};
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 use sqlparser::ast::{self, ObjectName, SelectItem, SetExpr, Spanned};
@@ -21,7 +22,7 @@ impl Binder<'_> {
             RelationKind::Table if relation.captured_from().is_some() && relation.spec.as_ref().is_some_and(|spec| spec.key.is_empty()) => {
                 "A captured table without a key is changed only at its source."
             }
-            RelationKind::Table => return Ok(relation),
+            RelationKind::Table => return Ok(self.with_qualified_defaults(relation)),
             RelationKind::Source => "A source is filled by its connector. Use a table for rows of your own.",
             RelationKind::View | RelationKind::MaterializedView => "Change the tables that it reads.",
             RelationKind::Sink => "A sink is filled by its query.",
@@ -34,6 +35,22 @@ impl Binder<'_> {
         Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("cannot {verb} {} \"{}\"", relation.kind.name(), relation.name))
             .with_hint(hint)
             .with_position(self.parsed.positions.of_location(name.span().start)))
+    }
+
+    /// A table whose defaults and generated columns name the sequences and functions of its own schema or `public`, whatever the
+    /// writer's search path has before those.
+    fn with_qualified_defaults(&self, table: Arc<Relation>) -> Arc<Relation> {
+        let has_call = |text: &&mut String| text.contains('(');
+        let is_plain = |column: &ColumnDef| column.default.iter().chain(&column.generated).all(|text| !text.contains('('));
+        if table.schema_name == DEFAULT_SCHEMA && self.context.search_path == [DEFAULT_SCHEMA] || table.columns.iter().all(is_plain) {
+            return table;
+        }
+        let mut qualified = Relation::clone(&table);
+        for text in qualified.columns.iter_mut().flat_map(|column| column.default.iter_mut().chain(&mut column.generated)).filter(has_call)
+        {
+            *text = qualify::qualified(text, self.context.catalog, Some(&table), &[]);
+        }
+        Arc::new(qualified)
     }
 
     /// Binds an expression outside a query, over the columns of a schema, as a value of `column` if one is given.

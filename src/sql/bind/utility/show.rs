@@ -59,7 +59,7 @@ pub(crate) fn bind_show(binder: &Binder<'_>, tree: &ShowTree) -> Result<Bound> {
                 return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" is not a {}", relation.name, kind.name())));
             }
             let full = format!("{}.{}", relation.schema_name, relation.name);
-            rows(&["Name", "Create Sql"], vec![vec![full, relation.definition.clone()]])
+            rows(&["Name", "Create Sql"], vec![vec![full, crate::redacted_definition(&relation)]])
         }
         ShowTree::Columns { name } => {
             let relation = binder.relation(name)?;
