@@ -87,9 +87,10 @@ pub struct ReaderStart {
 }
 
 impl ReaderStart {
-    /// Without defaults.
+    /// Without defaults, and with access to all files: for tests and benchmarks.
     pub fn new(index: u32, count: u32, offsets: Offsets) -> Self {
-        ReaderStart { index, count, offsets, defaults: Defaults::new(), capture: None, access: access::Access::default() }
+        let access = access::Access { file_roots: vec!["/".into()], ..access::Access::default() };
+        ReaderStart { index, count, offsets, defaults: Defaults::new(), capture: None, access }
     }
 }
 

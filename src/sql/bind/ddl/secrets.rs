@@ -450,8 +450,8 @@ mod tests {
             "SELECT 1; ALTER SINK k SET redis.password TO '%'; ALTER TABLE t SET (signature.secret = '%', source_rate_limit = 1)",
             "-- a\n/* b */Alter\tUser /* c */ a %",
             "SET redis.password TO '%'",
-            "SELECT openai_embedding('{\"api_key\": \"%\", \"model\": \"m\"}', 'api_key')",
-            "CREATE VIEW v AS SELECT embed('{\"api_key\": \"%\", \"model\": \"m\"}'), '{\"api_key\": \"data\"}'",
+            "SELECT openai_embedding('{\"model\": \"m\", \"api_key\": \"%\"}', 'api_key')",
+            "CREATE VIEW v AS SELECT embed('{\"model\": \"m\", \"api_key\": \"%\"}'), '{\"api_key\": \"data\"}'",
             "CREATE TABLE t (password text DEFAULT 'a', CHECK (password = 'b')) WITH (fillfactor = 70)",
             "UPDATE t SET password = 'a;'",
         ] {
