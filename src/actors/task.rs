@@ -223,7 +223,10 @@ impl Task {
             Inflow::Batch(mut batch, read_at) => {
                 let rows = batch.rows.num_rows();
                 // A heartbeat needs no barrier.
-                self.enter(rows, !batch.offsets.is_empty() || !batch.errors.is_empty());
+                let has_progress = !batch.offsets.is_empty() || !batch.errors.is_empty();
+                self.enter(rows, has_progress);
+                // Meta takes a checkpoint after an epoch with rows, and offsets and error records need one too.
+                self.entered = self.entered.max(has_progress.into());
                 self.around.errors.take(&self.identity.head, &mut batch.errors);
                 if matches!(&self.inlet, Inlet::Source(source) if source.has_watermark()) {
                     let progress = batch.complete_progress();
