@@ -3,6 +3,7 @@
 With `TESTED_CLUSTER=1`, every `Server` is a cluster with two compute nodes.
 """
 
+import collections
 import contextlib
 import http.server
 import itertools
@@ -124,8 +125,15 @@ class Server:
         self.connection = psycopg.connect(self.url, autocommit=True)
 
     def metrics(self):
-        """What Prometheus scrapes from all nodes."""
-        return "".join(requests.get(f"http://{node['http']}/metrics", timeout=PATIENCE).text for node in self.addresses)
+        """What Prometheus scrapes from all nodes, with each counter summed over them."""
+        lines, counters = [], collections.Counter()
+        for node in self.addresses:
+            for line in requests.get(f"http://{node['http']}/metrics", timeout=PATIENCE).text.splitlines():
+                if counter := re.fullmatch(r"(\w+_total(?:\{.*\})?) (\d+)", line):
+                    counters[counter[1]] += int(counter[2])
+                else:
+                    lines.append(line)
+        return "".join(f"{line}\n" for line in [*lines, *(f"{series} {count}" for series, count in counters.items())])
 
     def kill(self):
         self.process.kill()
