@@ -1,10 +1,20 @@
 //! Statements that make much data of little: they stream within `--memory-limit`, or fail with 53200. The server's peak resident size is the judge.
 
-use crate::harness::{Server, refused, rows, run, tell, value};
+use crate::cluster::{Cluster, connect, insist};
+use crate::harness::{Server, refused, rows, run, tell, until, value};
 use futures::TryStreamExt;
 use tokio_postgres::Client;
 
 const LIMIT_MIB: u64 = 512;
+
+const TABLE: &str = "CREATE TABLE t (id INT PRIMARY KEY, n INT); INSERT INTO t SELECT g, 200000 FROM generate_series(1, 4000) g";
+
+fn assert_peak_within_limit(pid: u32, after: &str) {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("the server runs");
+    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.split_whitespace().next()?.parse::<u64>().ok());
+    let peak_mib = peak.expect("a peak") / 1024;
+    assert!(peak_mib <= LIMIT_MIB, "{peak_mib} MiB after {after}");
+}
 
 /// A server with a table `t` of 4,000 rows in which `n` is 200,000.
 struct Limited {
@@ -18,15 +28,12 @@ impl Limited {
         let dir = tempfile::tempdir().expect("a directory");
         let server = Server::start_with(dir.path(), &["--memory-limit", &format!("{LIMIT_MIB}MiB"), "--parallelism", "2"], &[]);
         let client = server.connect().await;
-        run(&client, "CREATE TABLE t (id INT PRIMARY KEY, n INT); INSERT INTO t SELECT g, 200000 FROM generate_series(1, 4000) g").await;
+        run(&client, TABLE).await;
         Limited { server, client, _dir: dir }
     }
 
     fn assert_within_limit(&self, after: &str) {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", self.server.pid())).expect("the server runs");
-        let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.split_whitespace().next()?.parse::<u64>().ok());
-        let peak_mib = peak.expect("a peak") / 1024;
-        assert!(peak_mib <= LIMIT_MIB, "{peak_mib} MiB after {after}");
+        assert_peak_within_limit(self.server.pid(), after);
     }
 
     async fn gives(&self, sql: &str, expected: &str) {
@@ -74,7 +81,7 @@ async fn a_view_that_cannot_hold_its_rows_fails_alone() {
         .await;
     run(&limited.client, "INSERT INTO u SELECT * FROM t").await;
     let reason = "SELECT reason FROM eddy_catalog.jobs WHERE name = 'v'";
-    crate::harness::until(&limited.client, reason, |found| found[0][0].contains("out of memory")).await;
+    until(&limited.client, reason, |found| found[0][0].contains("out of memory")).await;
     limited.gives("INSERT INTO u VALUES (0, 1); SELECT count(*) FROM u", "4001").await;
 }
 
@@ -146,4 +153,24 @@ async fn notifications_of_a_transaction_are_counted() {
     run(&limited.client, "ROLLBACK; BEGIN").await;
     limited.gives("SELECT count(pg_notify('c', repeat('x', 4000) || g % 1000)) FROM generate_series(1, 50000) g", "50000").await;
     run(&limited.client, "COMMIT").await;
+}
+
+/// The nodes of a test cluster have the same limit.
+#[tokio::test]
+async fn compute_nodes_stay_within_the_limit() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let cluster = Cluster::new(dir.path(), 1);
+    let _metas = cluster.start_metas();
+    let nodes = [cluster.start("first", "compute,frontend"), cluster.start("second", "compute")];
+    let client = connect(&nodes[0]).await;
+    for statement in TABLE.split(';') {
+        insist(&client, statement).await;
+    }
+    until(&client, "SELECT count(DISTINCT node) FROM eddy_catalog.shards", |found| found == [["2"]]).await;
+    insist(&client, "CREATE MATERIALIZED VIEW total AS SELECT sum(octet_length(repeat('x', n))) FROM t").await;
+    until(&client, "SELECT * FROM total", |found| found == [["800000000"]]).await;
+    let kept = "CREATE MATERIALIZED VIEW kept AS SELECT id, repeat('x', n) FROM t";
+    let (code, message) = refused(&client, kept).await;
+    assert_eq!(code, "53200", "{message}");
+    nodes.iter().for_each(|node| assert_peak_within_limit(node.child.id(), kept));
 }
