@@ -1,11 +1,12 @@
 //! Poison rows: what becomes of a row whose expression failed. Its value is NULL; this records why, with the row as JSON.
 
 use super::OpContext;
-use arrow::array::RecordBatch;
+use arrow::array::{ArrayRef, RecordBatch, StringArray};
 use arrow::datatypes::{Schema, SchemaRef};
 use eddyline_expr::RowError;
 use eddyline_protocol::ErrorRecord;
 use eddyline_protocol::report::MAX_RECORDS_PER_EPOCH;
+use eddyline_types::value_text::TextColumn;
 use eddyline_types::{Chunk, SqlState};
 use std::sync::Arc;
 
@@ -60,12 +61,28 @@ pub fn nullable(schema: &Schema) -> SchemaRef {
     Arc::new(Schema::new(schema.fields().iter().map(|f| f.as_ref().clone().with_nullable(true)).collect::<Vec<_>>()))
 }
 
+/// Arrow's JSON writer cannot format an infinite date or timestamp.
+fn with_infinite_times_as_text(row: &RecordBatch) -> Option<RecordBatch> {
+    let shown = |column: &ArrayRef| -> ArrayRef {
+        let text = (column.data_type().is_temporal() && column.is_valid(0)).then(|| TextColumn::new(column.as_ref()).text(0));
+        match text.filter(|text| text.ends_with("infinity")) {
+            Some(text) => Arc::new(StringArray::from(vec![text])),
+            None => column.clone(),
+        }
+    };
+    if row.num_columns() == 0 {
+        return Some(row.clone());
+    }
+    let columns = row.schema_ref().fields().iter().zip(row.columns()).map(|(field, column)| (field.name(), shown(column), true));
+    RecordBatch::try_from_iter_with_nullable(columns).ok()
+}
+
 /// A row as a JSON object; `None` for types that JSON cannot show.
 pub fn row_json(batch: &RecordBatch, row: usize) -> Option<String> {
     let mut bytes = Vec::new();
     let options = arrow::json::writer::WriterBuilder::new().with_explicit_nulls(true);
     let mut writer = options.build::<_, arrow::json::writer::LineDelimited>(&mut bytes);
-    writer.write(&batch.slice(row, 1)).ok()?;
+    writer.write(&with_infinite_times_as_text(&batch.slice(row, 1))?).ok()?;
     writer.finish().ok()?;
     drop(writer);
     Some(String::from_utf8(bytes).ok()?.trim_end().to_owned())
