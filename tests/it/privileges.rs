@@ -31,8 +31,8 @@ async fn answer(client: &Client, sql: &str) -> String {
 /// Runs lines of the form `role: statement [=> answer]`; with `~>` the answer is waited for, and a final `*` stands for any text. Returns those that differ.
 async fn run_script(client: &Client, path: &Path) -> Vec<String> {
     let mut wrong = Vec::new();
-    for line in std::fs::read_to_string(path).unwrap().lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
-        let (role, rest) = line.split_once(": ").unwrap();
+    for line in std::fs::read_to_string(path).expect("a script").lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
+        let (role, rest) = line.split_once(": ").expect("a role");
         let waits = rest.contains(" ~>");
         let (sql, expected) =
             rest.rsplit_once(if waits { " ~>" } else { " =>" }).map_or((rest, ""), |(sql, expected)| (sql, expected.trim()));
@@ -45,7 +45,7 @@ async fn run_script(client: &Client, path: &Path) -> Vec<String> {
             found = answer(client, sql).await;
         }
         if !fits(&found) {
-            wrong.push(format!("{}: {line}\n  gave: {found}", path.file_name().unwrap().display()));
+            wrong.push(format!("{}: {line}\n  gave: {found}", path.file_name().expect("a file").display()));
         }
     }
     run(client, "RESET ROLE; RESET search_path").await;
@@ -54,7 +54,7 @@ async fn run_script(client: &Client, path: &Path) -> Vec<String> {
 
 async fn run_scripts(client: &Client) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/privileges");
-    let mut paths: Vec<_> = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
+    let mut paths: Vec<_> = std::fs::read_dir(folder).expect("the scripts").map(|entry| entry.expect("an entry").path()).collect();
     paths.sort();
     assert!(!paths.is_empty());
     run(client, "CREATE ROLE u; CREATE ROLE v; CREATE SCHEMA u AUTHORIZATION u; CREATE SCHEMA v AUTHORIZATION v").await;
@@ -87,7 +87,7 @@ async fn scripts_hold_on_a_cluster() {
 /// A session while authentication is off; an error as its SQLSTATE.
 pub async fn connect_to(server: &Server, user: &str, database: &str) -> Result<Client, String> {
     let connected = tokio_postgres::connect(&format!("postgres://{user}@{}/{database}", server.pg), NoTls).await;
-    let (client, connection) = connected.map_err(|error| error.code().unwrap().code().to_owned())?;
+    let (client, connection) = connected.map_err(|error| error.code().expect("a SQLSTATE").code().to_owned())?;
     tokio::spawn(connection);
     Ok(client)
 }

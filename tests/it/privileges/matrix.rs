@@ -223,7 +223,7 @@ struct Fixture {
 
 impl Fixture {
     async fn start() -> Fixture {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().expect("a directory");
         let server = Server::start(&dir.path().join("data"));
         let root = server.connect().await;
         run(&root, "ALTER USER root PASSWORD 'root'").await;
@@ -264,7 +264,7 @@ impl Fixture {
 
     fn request(&self, line: &str, body: &str, user: Option<&str>) -> (u16, String) {
         let line = line.replace("{job}", &self.job);
-        let (method, path) = line.split_once(' ').unwrap();
+        let (method, path) = line.split_once(' ').expect("a method");
         let header = user.map(|user| format!("Basic {}", BASE64.encode(format!("{user}:{user}"))));
         let headers: Vec<(&str, &str)> = header.iter().map(|header| ("authorization", header.as_str())).collect();
         let answer = request_with(&self.server.http, method, path, &headers, serde_json::from_str::<Value>(body).ok().as_ref());
@@ -274,7 +274,7 @@ impl Fixture {
 
 /// The variants of an enum in a source file.
 fn variants(source: &str, name: &str) -> BTreeSet<String> {
-    let body = source.split_once(&format!("pub enum {name} {{\n")).unwrap().1.split_once("\n}").unwrap().0;
+    let body = source.split_once(&format!("pub enum {name} {{\n")).expect("the enum").1.split_once("\n}").expect("its end").0;
     let names = body.lines().filter_map(|line| line.strip_prefix("    ")).filter(|line| line.starts_with(char::is_uppercase));
     names.map(|line| line.chars().take_while(|c| c.is_alphanumeric()).collect()).collect()
 }
