@@ -12,8 +12,10 @@ import pymysql
 import pytest
 from databases.servers import MySql, Postgres
 from databases.test_capture import numbers
+from producers.conftest import IS_CLUSTER
 
-SECONDS, SCALE = float(os.environ.get("BANK_SECONDS", "15")), int(os.environ.get("BANK_SCALE", "1"))
+# A cluster shows a new state with each checkpoint, not with each barrier, so it needs longer for as many states.
+SECONDS, SCALE = float(os.environ.get("BANK_SECONDS", "45" if IS_CLUSTER else "15")), int(os.environ.get("BANK_SCALE", "1"))
 TABLES = ["pgbench_accounts", "pgbench_tellers", "pgbench_branches", "pgbench_history"]
 VIEWS = {
     "accounts": "SELECT bid, sum(abalance) total FROM pgbench_accounts GROUP BY bid",
