@@ -27,8 +27,6 @@ const TURN_NANOS: u64 = 1_000_000;
 const SAMPLE_ROWS: usize = 3;
 /// A larger sample is left out.
 const SAMPLE_BYTES: usize = 1 << 20;
-/// From here on the size of rows says more about their memory than their number does.
-const WIDE_ROW_BYTES: usize = 1024;
 
 /// A failure with whom it is attributed to.
 #[derive(Debug)]
@@ -58,8 +56,8 @@ struct Level {
     rows_in: metrics::Counter,
     rows_out: metrics::Counter,
     is_sink: bool,
-    /// If it can make any number of bytes of one row: from which width of its output rows, in bytes, that is watched.
-    expands_from: Option<usize>,
+    /// It can make any number of bytes of one row. A join watches its output itself.
+    expands: bool,
     /// Whether it has emitted something for the chunk that is being worked off.
     has_emitted: bool,
 }
@@ -141,12 +139,7 @@ impl Chain {
         let rows_in = metrics::counter!("eddyline_operator_rows_in_total", "job" => job.to_owned(), "operator" => label.clone());
         let rows_out = metrics::counter!("eddyline_operator_rows_out_total", "job" => job.to_owned(), "operator" => label.clone());
         let is_sink = operator.is_sink();
-        let expands_from = match name {
-            "Project" | "Expand" | "Unnest" => Some(0),
-            // A join watches the number of its rows itself.
-            _ if name.ends_with("Join") => Some(WIDE_ROW_BYTES),
-            _ => None,
-        };
+        let expands = matches!(name, "Project" | "Expand" | "Unnest");
         let name: Arc<str> = label.into();
         let figures = Arc::new(OperatorFigures { name: name.clone(), ..OperatorFigures::default() });
         self.levels.push(Level {
@@ -158,7 +151,7 @@ impl Chain {
             rows_in,
             rows_out,
             is_sink,
-            expands_from,
+            expands,
             has_emitted: false,
         });
     }
@@ -313,7 +306,7 @@ impl Chain {
         slot.has_emitted = false;
         if let Some(expansion) = self.expansion.as_mut().filter(|expansion| expansion.is_watched()) {
             let growth = |level: &Level| (level.operator.memory_bytes() as u64).saturating_sub(get(&level.figures.state_bytes));
-            if let Err(error) = expansion.note_input(chunk.size_bytes(), || self.levels.iter().map(growth).sum()) {
+            if let Err(error) = expansion.note_input(chunk.size_bytes(), chunk.num_rows(), || self.levels.iter().map(growth).sum()) {
                 self.is_broken = true;
                 self.levels[level].sample = None;
                 return Err(self.failure(level, error));
@@ -336,17 +329,16 @@ impl Chain {
                 Step::Emit(chunk) => {
                     let slot = &mut self.levels[level];
                     slot.gave(chunk.num_rows());
-                    if let (Some(width), Some(expansion)) = (slot.expands_from, &mut self.expansion)
+                    if let (true, Some(expansion)) = (slot.expands, &mut self.expansion)
                         && std::mem::replace(&mut slot.has_emitted, true)
                     {
-                        let bytes = chunk.size_bytes();
-                        expansion.note_output(if bytes >= width * chunk.num_rows() { bytes } else { 0 });
+                        expansion.note_output(chunk.size_bytes());
                     }
                     if level + 1 == self.levels.len() {
                         emit(chunk, around).await?;
                     } else {
                         // One chunk may become millions of rows that never leave the chain.
-                        if self.levels[level].expands_from.is_some() {
+                        if self.levels[level].expands {
                             around.breathe().await;
                         }
                         level += 1;

@@ -10,7 +10,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Shares of the process's memory limit: the expansion of one chunk from which a job is watched, and what it may then hold.
 const WATCHED_SHARE: u64 = 32;
-const HELD_SHARE: u64 = 4;
+const HELD_SHARE: u64 = 3;
+/// The same for rows of at least `WIDE_ROW_BYTES`: more of their bytes are on their way between operators.
+const HELD_SHARE_OF_WIDE_ROWS: u64 = 4;
+const WIDE_ROW_BYTES: usize = 1024;
 /// Bytes that enter the operators of a watched shard between two measurements.
 const MEASURE_BYTES: u64 = 1 << 20;
 
@@ -60,13 +63,13 @@ impl Expansion {
     }
 
     /// A chunk has entered an operator of a watched job. `growth` measures what the shard's operators hold beyond what they did at the last barrier.
-    pub fn note_input(&mut self, bytes: usize, growth: impl FnOnce() -> u64) -> Result<()> {
+    pub fn note_input(&mut self, bytes: usize, rows: usize, growth: impl FnOnce() -> u64) -> Result<()> {
         self.unmeasured += bytes as u64;
         if self.unmeasured < MEASURE_BYTES {
             return Ok(());
         }
         self.unmeasured = 0;
-        let most = self.limit / HELD_SHARE;
+        let most = self.limit / if bytes >= WIDE_ROW_BYTES * rows { HELD_SHARE_OF_WIDE_ROWS } else { HELD_SHARE };
         if self.set_grown(growth()) <= most {
             return Ok(());
         }

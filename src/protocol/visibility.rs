@@ -23,7 +23,7 @@ impl Catalog {
             return true;
         }
         let Some(relation) = self.relations.get(&job) else { return false };
-        let may_select = |id: ObjectId| self.may(user, Right::Select, &Object::Relation(id));
+        let may_select = |id: ObjectId| self.relations.get(&id).is_some_and(|input| self.may_select(user, input));
         may_select(job) && self.row_inputs(relation).all(may_select)
     }
 
@@ -35,7 +35,7 @@ impl Catalog {
         let mut pending = vec![job];
         let mut seen = BTreeSet::new();
         while let Some(id) = pending.pop() {
-            let Some(relation) = self.relations.get(&id).filter(|_| self.may(user, Right::Select, &Object::Relation(id))) else {
+            let Some(relation) = self.relations.get(&id).filter(|relation| self.may_select(user, relation)) else {
                 return false;
             };
             pending.extend(self.row_inputs(relation).filter(|input| seen.insert(*input)));

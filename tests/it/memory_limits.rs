@@ -71,11 +71,11 @@ async fn views_stream_what_they_do_not_keep() {
 
 #[tokio::test]
 async fn a_view_that_cannot_hold_its_rows_fails_alone() {
-    let limited = Limited::start().await;
     for query in ["SELECT id, generate_series(1, n) FROM t", "SELECT id, repeat('x', n) FROM t", "SELECT id, repeat('x', n * 5000) FROM t"]
     {
-        limited.refuses(&format!("CREATE MATERIALIZED VIEW v AS {query}")).await;
+        Limited::start().await.refuses(&format!("CREATE MATERIALIZED VIEW v AS {query}")).await;
     }
+    let limited = Limited::start().await;
     // A view that exists is quarantined, and its table takes writes.
     run(&limited.client, "CREATE TABLE u (id INT PRIMARY KEY, n INT); CREATE MATERIALIZED VIEW v AS SELECT id, repeat('x', n) FROM u")
         .await;
@@ -83,6 +83,21 @@ async fn a_view_that_cannot_hold_its_rows_fails_alone() {
     let reason = "SELECT reason FROM eddy_catalog.jobs WHERE name = 'v'";
     until(&limited.client, reason, |found| found[0][0].contains("out of memory")).await;
     limited.gives("INSERT INTO u VALUES (0, 1); SELECT count(*) FROM u", "4001").await;
+}
+
+#[tokio::test]
+async fn ordinary_expansions_are_not_refused() {
+    let limited = Limited::start().await;
+    let client = &limited.client;
+    run(client, "CREATE TABLE e (id INT PRIMARY KEY, n INT); CREATE MATERIALIZED VIEW g AS SELECT id, x FROM e, generate_series(1, n) x")
+        .await;
+    run(client, "INSERT INTO e SELECT g, 1000 FROM generate_series(1, 3000) g").await;
+    assert_eq!(value(client, "SELECT count(*) FROM g").await, "3000000");
+    run(client, "DROP TABLE e CASCADE; CREATE TABLE facts AS SELECT g AS id, 1 AS k FROM generate_series(1, 80000) g").await;
+    run(client, "CREATE TABLE dim (k INT PRIMARY KEY, s TEXT); INSERT INTO dim VALUES (1, repeat('a', 1000))").await;
+    run(client, "CREATE MATERIALIZED VIEW j AS SELECT id, s FROM facts JOIN dim USING (k)").await;
+    run(client, "UPDATE dim SET s = repeat('c', 2000)").await;
+    assert_eq!(value(client, "SELECT count(*) FROM j WHERE s LIKE 'c%'").await, "80000");
 }
 
 /// Chunks are split at other rows when they are retracted.

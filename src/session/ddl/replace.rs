@@ -61,7 +61,13 @@ impl DdlRun<'_> {
     /// What a relation's definition makes of it now.
     fn follower(&self, replace: &Replace, pairs: &[(ObjectId, ObjectId)], old: &Relation) -> Result<CreateRelation> {
         let statement = self.session.parse(&old.definition)?.into_iter().next().ok_or_else(|| Error::internal("an empty definition"))?;
-        created(&Binder::for_relation(self.session, self.after(replace, pairs), old), &statement)
+        let mut catalog = self.after(replace, pairs);
+        // A rewrite of a table changes no definition, so a dependent goes on reading what it reads now, whatever its owner's privileges are.
+        // pg_dump relies on that: it adds primary keys before it grants.
+        if matches!(replace.successor, Successor::Table(..)) && has_distinct_input_names(old, &self.session.catalog()) {
+            catalog.roles.values_mut().for_each(|role| role.is_ordinary = false);
+        }
+        created(&Binder::for_relation(self.session, catalog, old), &statement)
     }
 
     /// The catalog with the successors so far, and without any of the old relations.
@@ -78,6 +84,13 @@ impl DdlRun<'_> {
         }
         catalog
     }
+}
+
+/// Whether each name in a definition can mean only one of its dependencies.
+fn has_distinct_input_names(relation: &Relation, catalog: &Catalog) -> bool {
+    let mut names = std::collections::BTreeSet::new();
+    let mut inputs = relation.depends_on.iter().filter_map(|id| catalog.relations.get(id));
+    inputs.all(|input| names.insert(input.function.as_ref().map_or(&input.name, |function| &function.name)))
 }
 
 fn created(binder: &Binder<'_>, statement: &Statement) -> Result<CreateRelation> {

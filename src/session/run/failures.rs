@@ -1,10 +1,13 @@
 //! A statement can fail with the reason of a job's failure, which may quote that job's input rows. Such a reason is withheld from a user
 //! who could not read it in `eddy_catalog.jobs`.
 
+use crate::outcome::Outcome;
 use crate::session::Session;
+use eddyline_protocol::RelationKind;
 use eddyline_protocol::visibility::HIDDEN;
 use eddyline_sql::statement::{Bound, DdlStep};
-use eddyline_types::{Error, ObjectId, SqlState};
+use eddyline_types::{Error, ErrorKind, ObjectId, Result, SqlState};
+use futures::{StreamExt, TryStreamExt};
 
 /// The error of a statement as its user may see it.
 pub(crate) fn of_statement(session: &Session, bound: &Bound, error: Error) -> Error {
@@ -26,7 +29,19 @@ pub(crate) fn of_statement(session: &Session, bound: &Bound, error: Error) -> Er
     of_jobs(session, &relations, error)
 }
 
-/// The same for the rollback or quarantine of some relations' jobs, whose reason is the detail.
+/// The result of VERIFY MATERIALIZED VIEW. An error can quote a row of the view's inputs, which its user may not be allowed to read.
+pub(crate) fn of_verification(session: &Session, bound: &Bound, done: Result<Outcome>) -> Result<Outcome> {
+    let catalog = session.catalog();
+    let Bound::Query(select) = bound else { return done };
+    let views = select.reads.iter().filter(|id| catalog.relations.get(id).is_some_and(|r| r.kind == RelationKind::MaterializedView));
+    if views.copied().all(|view| catalog.may_see_inputs(session.user(), view)) {
+        return done;
+    }
+    let hide = |error: Error| if error.kind() == ErrorKind::Cancelled { error } else { Error::new(error.kind(), error.sqlstate(), HIDDEN) };
+    done.map(|outcome| Outcome { rows: outcome.rows.map_err(hide).boxed(), ..outcome }).map_err(hide)
+}
+
+/// An error for the rollback or quarantine of some relations' jobs, whose reason is the detail.
 pub(crate) fn of_jobs(session: &Session, relations: &[ObjectId], error: Error) -> Error {
     let is_rollback = error.sqlstate() == SqlState::SERIALIZATION_FAILURE;
     let is_quarantine = error.hint().is_some_and(|hint| hint.contains("RECOVER"));

@@ -80,6 +80,9 @@ pub(crate) async fn run(session: &mut Session, prepared: &Prepared, parameters: 
         done = run_bound(session, &bound, parameters, cancel).await;
     }
     let ignored = prepared.statement.parsed().ignored_options();
+    if prepared.statement.parsed().recomputes_view() {
+        return failures::of_verification(session, &bound, done);
+    }
     let done = done.map_err(|error| failures::of_statement(session, &bound, error));
     done.map(|outcome| outcome.with_notices(ignored.into_iter().map(|message| Notice::warning("01000", message))))
 }

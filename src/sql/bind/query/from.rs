@@ -124,7 +124,7 @@ impl QueryBinder<'_> {
         if let Some(source) = binder.system_table(&name) {
             return self.system_table(&name, source);
         }
-        let defined = name.name.strip_suffix(DEFINITION);
+        let defined = name.name.strip_suffix(DEFINITION).filter(|_| binder.parsed.recomputes_view());
         if let Some(view) = defined.and_then(|view| binder.find(&Qualified { schema: name.schema.clone(), name: view.to_owned() })) {
             binder.allow(Right::Usage, &Object::Schema(view.schema_name.clone()))?;
             binder.allow(Right::Select, &Object::Relation(view.id))?;

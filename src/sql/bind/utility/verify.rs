@@ -1,13 +1,20 @@
 //! VERIFY MATERIALIZED VIEW: the rows in which a view differs from what its query gives now, computed by the batch engine from the same snapshot.
 
 use crate::bind::{Binder, query};
-use crate::statement::Bound;
+use crate::statement::{Bound, Parsed};
 use eddyline_protocol::{Fragment, Head, RelationKind};
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{Ident, ObjectName, Spanned, Statement};
 
 /// Behind a view's name: its query.
 pub(crate) const DEFINITION: &str = "\u{1}definition";
+
+impl Parsed {
+    /// Whether it is VERIFY MATERIALIZED VIEW, which evaluates the rows of the view's inputs.
+    pub fn recomputes_view(&self) -> bool {
+        matches!(self.tree, crate::parse::Tree::Verify { .. })
+    }
+}
 
 /// `difference` is `missing` for rows that the view lacks, `extra` for those that it should not have; then come the view's columns.
 pub(crate) fn bind_verify(binder: &Binder<'_>, name: &ObjectName) -> Result<Bound> {
