@@ -7,7 +7,17 @@ from pathlib import Path
 
 import psycopg
 import pytest
-from event_time.test_watermarks import COLUMNS, COUNTS, LATE, QUICK, at, closed, events, insert, watermark
+from event_time.test_watermarks import (
+    COLUMNS,
+    COUNTS,
+    LATE,
+    QUICK,
+    at,
+    closed,
+    events,
+    insert,
+    watermark,
+)
 from producers.conftest import Server
 
 HOUR, DAY = 3600, 86400
