@@ -8,10 +8,10 @@ import tempfile
 import time
 from pathlib import Path
 
-from databases.conftest import Eddyline
-from databases.servers import Postgres
-from event_time.measure import cpu_seconds
-from producers.conftest import until
+from harness import Server
+from harness import Postgres
+from harness import cpu_seconds
+from harness import until
 
 
 def snapshot(postgres, server):
@@ -100,7 +100,7 @@ def latency(postgres, server):
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as folder:
         settings = {"synchronous_commit": "off"} if sys.argv[1] != "latency" else {}
-        sides = Postgres(max_wal_size="4GB", **settings), Eddyline(Path(folder) / "server")
+        sides = Postgres(max_wal_size="4GB", **settings), Server(Path(folder) / "server")
         try:
             {"snapshot": snapshot, "changes": changes, "latency": latency}[sys.argv[1]](*sides)
         finally:

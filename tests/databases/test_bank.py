@@ -10,9 +10,9 @@ import time
 import psycopg
 import pymysql
 import pytest
-from databases.servers import MySql, Postgres
+from harness import MySql, Postgres
 from databases.test_capture import numbers
-from producers.conftest import IS_CLUSTER
+from harness import IS_CLUSTER
 
 # A cluster shows a new state with each checkpoint, not with each barrier, so it needs longer for as many states.
 SECONDS, SCALE = float(os.environ.get("BANK_SECONDS", "45" if IS_CLUSTER else "15")), int(os.environ.get("BANK_SCALE", "1"))
@@ -63,8 +63,8 @@ def transfer(database, stop, seed):
 
 
 @pytest.mark.parametrize("kind", [Postgres, MySql])
-def test_balances_agree_at_every_read(kind, cleaned, server):
-    database = cleaned(kind())
+def test_balances_agree_at_every_read(kind, server):
+    database = kind()
     database.use("bank")
     create_bank(database)
     stop = threading.Event()

@@ -6,7 +6,7 @@ import time
 
 import psycopg
 import pytest
-from databases.conftest import Eddyline
+from harness import Server
 
 DIGITS = "(SELECT 0 d UNION ALL SELECT 1 UNION ALL SELECT 2 UNION ALL SELECT 3 UNION ALL SELECT 4 UNION ALL SELECT 5 UNION ALL SELECT 6 UNION ALL SELECT 7 UNION ALL SELECT 8 UNION ALL SELECT 9)"
 
@@ -154,9 +154,9 @@ def test_without_a_snapshot_only_later_changes_arrive(database, server):
     assert [kind for kind, _ in server.verified("t")] == ["unreadable", "unreadable"]
 
 
-def test_a_transaction_larger_than_memory_is_seen_whole(database, tmp_path, cleaned):
+def test_a_transaction_larger_than_memory_is_seen_whole(database, tmp_path):
     limit = 256 << 20
-    server = cleaned(Eddyline(tmp_path, EDDYLINE_MEMORY_LIMIT=f"{limit >> 20}MiB"))
+    server = Server(tmp_path, EDDYLINE_MEMORY_LIMIT=f"{limit >> 20}MiB")
     database.run("CREATE TABLE t (id INT PRIMARY KEY, filler TEXT)", "CREATE TABLE u (n INT)")
     keyless(database, "u")
     server.run(database.source())

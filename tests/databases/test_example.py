@@ -4,28 +4,28 @@ import re
 import subprocess
 from pathlib import Path
 
-from databases.servers import Postgres
-from producers.conftest import until
+from harness import Postgres
+from harness import until
 
 ROOT = Path(__file__).parents[2]
 TOTALS = """SELECT country, count(DISTINCT o.id), sum(quantity * price) FROM customers c JOIN orders o ON customer_id = c.id
     JOIN order_lines ON order_id = o.id WHERE status <> 'cancelled' GROUP BY 1 ORDER BY 1"""
 
 
-def blocks(page):
+def sql_blocks(page):
     return re.findall(r"```sql\n(.*?)```", (ROOT / page).read_text(), re.DOTALL)
 
 
-def shop_and_reporting(cleaned):
-    shop, reporting = cleaned(Postgres()), cleaned(Postgres())
+def shop_and_reporting():
+    shop, reporting = Postgres(), Postgres()
     shop.use("shop")
     reporting.use("reporting")
-    shop.run(*blocks("examples/cdc/README.md"))
+    shop.run(*sql_blocks("examples/cdc/README.md"))
     return shop, reporting
 
 
-def test_the_example_keeps_its_totals(cleaned, server):
-    shop, reporting = shop_and_reporting(cleaned)
+def test_the_example_keeps_its_totals(server):
+    shop, reporting = shop_and_reporting()
     variables = {"user": "root", "password": "unused", "shop_port": shop.port, "reporting_port": reporting.port}
     variables |= {"shop_host": "127.0.0.1", "reporting_host": "127.0.0.1", "ON_ERROR_STOP": 1}
     subprocess.run(["psql", server.url, "-f", ROOT / "examples/cdc/shop.sql", *(f"-v{name}={value}" for name, value in variables.items())], check=True)
@@ -40,11 +40,11 @@ def test_the_example_keeps_its_totals(cleaned, server):
     assert shop.rows("SELECT * FROM pg_replication_slots") == []
 
 
-def test_the_statements_of_the_manual_run(cleaned, server):
-    shop, reporting = shop_and_reporting(cleaned)
+def test_the_statements_of_the_manual_run(server):
+    shop, reporting = shop_and_reporting()
     shop.run("CREATE USER cdc SUPERUSER")
     reporting.run("CREATE USER writer SUPERUSER")
-    for block in blocks("docs/databases.md"):
+    for block in sql_blocks("docs/databases.md"):
         block = block.replace("'db.example.com', port = '5432'", f"'127.0.0.1', port = '{shop.port}'")
         block = block.replace("'bi.example.com', port = '5432'", f"'127.0.0.1', port = '{reporting.port}'")
         (reporting if "eddyline_sink_progress" in block else server).run(*block.split(";\n")[:-1])

@@ -1,7 +1,7 @@
 """Change data capture from MySQL: its types, and the ways in which its log can fail us."""
 
 import pytest
-from databases.servers import MySql
+from harness import MySql
 
 # Type, a value as MySQL's manual writes it, and what we show.
 VALUES = [
@@ -107,8 +107,8 @@ def test_a_purged_log_is_no_silent_gap(mysql, server):
     assert server.rows("SELECT * FROM t") == [("2",)]
 
 
-def test_settings_and_privileges_are_checked_and_cascades_are_named(cleaned, server):
-    mysql = cleaned(MySql())
+def test_settings_and_privileges_are_checked_and_cascades_are_named(server):
+    mysql = MySql()
     mysql.use("shop")
     mysql.run("CREATE USER cdc IDENTIFIED BY 'pä ss'", "GRANT SELECT ON shop.* TO cdc", "CREATE TABLE p (id INT PRIMARY KEY)", "CREATE TABLE old (n INT) ENGINE MyISAM")
     mysql.run("CREATE TABLE c (id INT PRIMARY KEY, CONSTRAINT owner FOREIGN KEY (id) REFERENCES p (id) ON DELETE CASCADE)")

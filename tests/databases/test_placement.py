@@ -2,7 +2,7 @@
 
 import itertools
 
-from producers.conftest import IS_CLUSTER
+from harness import IS_CLUSTER
 
 TABLES = ("a", "b", "c", "d")
 NODES = "SELECT DISTINCT name, node FROM eddy_catalog.shards s JOIN eddy_catalog.jobs j ON j.id = s.job WHERE operators ~ '^(Source|Capture)'"

@@ -8,8 +8,8 @@ import time
 from pathlib import Path
 
 import pytest
-from databases.servers import USER, Postgres
-from producers.conftest import until
+from harness import POSTGRES_USER, Postgres
+from harness import until
 
 # Types and values from chapter 8 of PostgreSQL's manual.
 TYPES = {
@@ -75,8 +75,8 @@ def test_transactions_apply_in_commit_order_and_one_that_began_before_the_table_
     server.follows(postgres, "SELECT * FROM t")
 
 
-def test_a_commit_that_is_in_the_log_and_not_yet_visible_is_not_undone_by_a_chunk(cleaned, server):
-    postgres = cleaned(Postgres(synchronous_standby_names="absent", synchronous_commit="local"))
+def test_a_commit_that_is_in_the_log_and_not_yet_visible_is_not_undone_by_a_chunk(server):
+    postgres = Postgres(synchronous_standby_names="absent", synchronous_commit="local")
     postgres.run("CREATE TABLE t (id INT PRIMARY KEY, v INT)", "INSERT INTO t SELECT i, 0 FROM generate_series(1, 400) i")
     server.run(postgres.source(source_rate_limit=200), "SET background_ddl = on")
     server.capture("t")
@@ -159,12 +159,12 @@ def test_a_lost_slot_is_no_silent_gap(postgres, server, fault, reason):
     assert server.rows("SELECT * FROM v") == [("12", "2")]
 
 
-def test_a_failover_without_the_slot_is_reported(cleaned, server):
-    primary = cleaned(Postgres())
+def test_a_failover_without_the_slot_is_reported(server):
+    primary = Postgres()
     primary.run("CREATE TABLE t (id INT PRIMARY KEY)")
     server.run(primary.source())
     server.capture("t")
-    standby = cleaned(Postgres(copy_of=primary))
+    standby = Postgres(copy_of=primary)
     standby.run("SELECT pg_promote()", "INSERT INTO t VALUES (2)")
     primary.run("INSERT INTO t VALUES (1)")
     server.expect("SELECT * FROM t", [("1",)])
@@ -196,8 +196,8 @@ def test_the_slot_advances_while_our_tables_are_quiet_and_goes_with_the_source(p
     assert postgres.rows("SELECT slot_name FROM pg_replication_slots UNION ALL SELECT pubname FROM pg_publication") == []
 
 
-def test_a_reader_that_is_held_up_keeps_its_connection(cleaned, server):
-    postgres = cleaned(Postgres(wal_sender_timeout="2s"))
+def test_a_reader_that_is_held_up_keeps_its_connection(server):
+    postgres = Postgres(wal_sender_timeout="2s")
     postgres.run("CREATE TABLE t (id INT PRIMARY KEY, filler TEXT)")
     server.run(postgres.source(source_rate_limit=1000))
     server.capture("t")
@@ -208,7 +208,7 @@ def test_a_reader_that_is_held_up_keeps_its_connection(cleaned, server):
     assert postgres.value("SELECT pid FROM pg_stat_replication") == sender
 
 
-def test_what_would_lose_changes_or_break_the_owners_writes_is_refused(postgres, server, cleaned):
+def test_what_would_lose_changes_or_break_the_owners_writes_is_refused(postgres, server):
     postgres.run("CREATE TABLE keyless (n INT)", "CREATE UNLOGGED TABLE unlogged (id INT PRIMARY KEY)", "CREATE TABLE t (id INT PRIMARY KEY)")
     postgres.run("CREATE TABLE deferred (id INT PRIMARY KEY DEFERRABLE)", "CREATE USER plain", "CREATE USER reader REPLICATION", "CREATE PUBLICATION empty")
     server.run(postgres.source(slot__name="s"), postgres.source("limited", username="reader", publication__name="empty"))
@@ -222,7 +222,7 @@ def test_what_would_lose_changes_or_break_the_owners_writes_is_refused(postgres,
         (postgres.source("x", username="reader"), "42501", "CREATE on the database"),
         (postgres.source("x", publication__create__enable="false"), "55000", "does not exist"),
         (postgres.source("x", ssl__mode="required"), "08006", "does not support TLS"),
-        (cleaned(Postgres(wal_level="replica")).source("x"), "55000", "wal_level"),
+        (Postgres(wal_level="replica").source("x"), "55000", "wal_level"),
     ]:
         found = server.refusal(statement)
         assert found[0] == state and part in found[1], (statement, found)
@@ -231,8 +231,8 @@ def test_what_would_lose_changes_or_break_the_owners_writes_is_refused(postgres,
     assert postgres.value("SELECT count(*) FROM pg_publication WHERE pubname = 'empty'") == "1"
 
 
-def test_tls_and_scram(cleaned, server):
-    postgres = cleaned(Postgres())
+def test_tls_and_scram(server):
+    postgres = Postgres()
     data = postgres.folder / "data"
     for name, more in [
         ("root", []),
@@ -240,7 +240,7 @@ def test_tls_and_scram(cleaned, server):
         ("server", ["-CA", "root.crt", "-CAkey", "root.key", "-addext", "subjectAltName=DNS:localhost", "-addext", "basicConstraints=CA:false"]),
     ]:
         command = ["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", f"/CN={name}", "-keyout", f"{name}.key", "-out", f"{name}.crt"]
-        subprocess.run([shutil.which(command[0]), *command[1:], *more], cwd=data, user=USER, check=True, capture_output=True)
+        subprocess.run([shutil.which(command[0]), *command[1:], *more], cwd=data, user=POSTGRES_USER, check=True, capture_output=True)
     postgres.run("SET password_encryption = 'scram-sha-256'", "CREATE USER cdc SUPERUSER PASSWORD 'pä ss'", "ALTER SYSTEM SET ssl = on")
     (data / "pg_hba.conf").write_text("hostssl all cdc all scram-sha-256\nhost all root all trust\n")
     postgres.run("SELECT pg_reload_conf()", "CREATE TABLE t (id INT PRIMARY KEY)", "INSERT INTO t VALUES (1)")

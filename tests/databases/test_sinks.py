@@ -5,8 +5,8 @@ import statistics
 import time
 
 import pytest
-from databases.servers import MySql, Postgres
-from producers.conftest import until
+from harness import MySql, Postgres
+from harness import until
 
 UPSERT = {"type": "upsert", "primary_key": "id", "create_table_if_not_exists": "true"}
 SINKS = "SELECT status, coalesce(last_error, '') FROM eddy_catalog.sinks"
@@ -89,9 +89,9 @@ def test_targets_that_cannot_work_are_refused(database, server):
 
 
 @pytest.mark.parametrize("kind", [Postgres, MySql])
-def test_each_change_arrives_once_through_kills_and_an_outage(kind, cleaned, server):
+def test_each_change_arrives_once_through_kills_and_an_outage(kind, server):
     """`SINK_OUTAGE_SECONDS` makes it longer."""
-    database = cleaned(kind())
+    database = kind()
     database.use("bi")
     server.run(
         "CREATE TABLE events (n BIGINT) APPEND ONLY WITH (connector = 'datagen', fields.n.kind = 'sequence', datagen.rows.per.second = 2000) FORMAT PLAIN ENCODE JSON",

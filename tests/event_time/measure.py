@@ -6,7 +6,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from producers.conftest import Server
+from harness import Server
 
 
 def cpu_seconds(server):

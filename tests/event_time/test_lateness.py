@@ -18,7 +18,7 @@ from event_time.test_watermarks import (
     insert,
     watermark,
 )
-from producers.conftest import Server
+from harness import Server
 
 HOUR, DAY = 3600, 86400
 

@@ -14,7 +14,7 @@ from collections import Counter
 import psycopg
 import pytest
 from event_time.constructs import Constructs
-from producers.conftest import Server, until
+from harness import Server, until
 
 SEEDS = range(*map(int, os.environ.get("TIME_SEEDS", "0:3").split(":")))
 VIEWS = int(os.environ.get("TIME_VIEWS", "60"))

@@ -5,7 +5,7 @@ import time
 from zoneinfo import ZoneInfo
 
 import pytest
-from producers.conftest import until
+from harness import until
 
 WINDOWS = "TUMBLE(taps, ts, INTERVAL '10 seconds')"
 BOUNDED = {

@@ -5,7 +5,7 @@ import json
 import time
 
 import pytest
-from producers.conftest import until
+from harness import until
 
 COLUMNS = "n INT, ts TIMESTAMP, WATERMARK FOR ts AS ts"
 COUNTS = "SELECT extract(epoch FROM window_end)::int AS e, count(*) FROM TUMBLE({}, ts, INTERVAL '10 seconds') GROUP BY window_end EMIT ON WINDOW CLOSE"

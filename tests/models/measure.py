@@ -10,8 +10,8 @@ import time
 from pathlib import Path
 
 import numpy as np
-from databases.conftest import Eddyline
-from models.conftest import start_pgvector
+from harness import Server
+from harness import start_pgvector
 
 QUERIES = 500
 
@@ -82,7 +82,7 @@ def main(kind, *arguments):
     vectors, operator, operator_class = {"clustered": clustered, "texts": texts}[kind](*arguments)
     queries, (first, second) = vectors[:QUERIES], np.split(vectors[QUERIES:], 2)
     with tempfile.TemporaryDirectory() as folder:
-        ours, theirs = Eddyline(Path(folder) / "server"), start_pgvector(shared_buffers="2GB", maintenance_work_mem="2GB", max_wal_size="8GB")
+        ours, theirs = Server(Path(folder) / "server"), start_pgvector(shared_buffers="2GB", maintenance_work_mem="2GB", max_wal_size="8GB")
         ours.connection.prepare_threshold = theirs.connection.prepare_threshold = 0
         try:
             for name, database in (("Eddyline", ours), ("pgvector", theirs)):

@@ -7,10 +7,10 @@ import sys
 import time
 
 import psycopg
-from databases.servers import Postgres
-from databases.test_example import ROOT, blocks
-from models.conftest import Model
-from producers.conftest import free_port, until
+from harness import Postgres
+from harness import ROOT, sql_blocks
+from harness import Model
+from harness import free_port, until
 
 WAITING = "SELECT count(*) FROM embedded WHERE v IS NULL"
 REASON = "SELECT coalesce(reason, '') FROM eddy_catalog.jobs WHERE name = 'embedded'"
@@ -104,11 +104,11 @@ def test_wrong_calls_are_refused(server, model):
         assert message in server.refusal(statement)[1]
 
 
-def test_the_retrieval_example_finds_an_edit(cleaned, server):
+def test_the_retrieval_example_finds_an_edit(server):
     """With REAL_MODEL set, the endpoint is the example's own."""
-    library = cleaned(Postgres())
+    library = Postgres()
     library.use("library")
-    tables, search = blocks("examples/retrieval/README.md")
+    tables, search = sql_blocks("examples/retrieval/README.md")
     library.run(tables)
     if "REAL_MODEL" in os.environ:
         command = [sys.executable, ROOT / "examples/retrieval/model_server.py", "0"]

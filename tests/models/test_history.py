@@ -5,7 +5,7 @@ import random
 import time
 
 import psycopg
-from databases.servers import Postgres
+from harness import Postgres
 
 VIEWS = {
     "spent": "SELECT account, sum(amount) AS value FROM payments GROUP BY 1",
@@ -19,9 +19,9 @@ def copy(source, query, target, table):
         into.write(b"".join(out))
 
 
-def test_a_training_set_has_the_features_that_queries_saw_at_the_time(cleaned, server):
+def test_a_training_set_has_the_features_that_queries_saw_at_the_time(server):
     """PostgreSQL gets what queries of the views returned after each change, so it knows nothing of our periods."""
-    labels, draw, postgres = int(os.environ.get("LABELS", "5000")), random.Random(5), cleaned(Postgres(fsync="off"))
+    labels, draw, postgres = int(os.environ.get("LABELS", "5000")), random.Random(5), Postgres(fsync="off")
     accounts, moments = labels // 50, []
     server.run("CREATE TABLE payments (id int PRIMARY KEY, account int, amount int)")
     for name, query in VIEWS.items():

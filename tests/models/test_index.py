@@ -5,9 +5,9 @@ import random
 import psycopg
 import pytest
 import requests
-from databases.conftest import Eddyline
-from producers.conftest import texts, until
-from transactions.cluster import Cluster
+from harness import Server
+from harness import texts, until
+from harness import Cluster
 
 DRAW = random.Random(3)
 SEGMENTS = "SELECT sum(state_rows) FROM eddy_catalog.operators WHERE operator LIKE 'VectorIndex%'"
@@ -120,8 +120,8 @@ def test_updates_of_other_columns_leave_the_graph_alone(items):
     assert "not of type vector" in items.refusal("ALTER TABLE items ALTER w TYPE text")[1]
 
 
-def test_a_large_index_has_segments_and_one_beyond_memory_is_not_used(cleaned, tmp_path):
-    server = cleaned(Eddyline(tmp_path / "small", EDDYLINE_MEMORY_LIMIT="256MiB"))
+def test_a_large_index_has_segments_and_one_beyond_memory_is_not_used(tmp_path):
+    server = Server(tmp_path / "small", EDDYLINE_MEMORY_LIMIT="256MiB")
     server.run("CREATE TABLE items (id int PRIMARY KEY, g int, v vector(16000))", "CREATE INDEX ON items USING hnsw (v vector_l2_ops) WITH (m = 4, ef_construction = 8)")
     tail = "(SELECT array_agg(0)::vector FROM generate_series(1, 15999))"
     query = f"SELECT id FROM items ORDER BY v <-> '{[200.2] + [0] * 15999}' LIMIT 2"
@@ -147,8 +147,8 @@ def test_wrong_definitions_get_the_errors_of_pgvector(server, pgvector):
     server.run("INSERT INTO t VALUES (1, '[1,2,3]')")
 
 
-def test_every_frontend_of_a_cluster_searches_the_index(cleaned, tmp_path):
-    cluster = cleaned(Cluster(tmp_path))
+def test_every_frontend_of_a_cluster_searches_the_index(tmp_path):
+    cluster = Cluster(tmp_path)
     first, second = (psycopg.connect(url, autocommit=True) for url in cluster.urls)
     first.execute("CREATE TABLE items (id int PRIMARY KEY, g int, v vector(12))")
     first.execute("CREATE INDEX ON items USING hnsw (v vector_l2_ops)")

@@ -4,7 +4,7 @@ import json
 import random
 import time
 
-from producers.conftest import until
+from harness import until
 
 FEATURES = "CREATE MATERIALIZED VIEW features AS SELECT account, kind, count(*) AS n, max(note) AS note, avg(v) AS taste FROM events GROUP BY 1, 2"
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import psycopg
 import pytest
 from confluent_kafka import Producer
-from conftest import free_port, texts, until
+from harness import free_port, texts, until
 
 COLUMNS = """id INT PRIMARY KEY, price NUMERIC(10,2), free NUMERIC, day DATE, clock TIME, clock3 TIME(3), at TIMESTAMP, at3 TIMESTAMP(3),
     atz TIMESTAMPTZ, ok BOOLEAN, doc JSONB, key UUID, raw BYTEA, wait INTERVAL, nums INT[], words TEXT[], note TEXT, r REAL, d FLOAT8, s SMALLINT,

@@ -21,10 +21,10 @@ from confluent_kafka.schema_registry import Schema, SchemaRegistryClient
 from confluent_kafka.schema_registry.avro import AvroDeserializer
 from confluent_kafka.schema_registry.protobuf import ProtobufDeserializer
 from confluent_kafka.serialization import MessageField, SerializationContext
-from conftest import Web, until
-from samples import COLUMNS, LITERALS, compile_proto, inserted, typed
+from harness import Web, until
+from producers.samples import COLUMNS, LITERALS, compile_proto, inserted, typed
 from standardwebhooks import Webhook
-from test_matrix import SUBJECTS
+from producers.test_matrix import SUBJECTS
 
 STATUS = "SELECT status FROM eddy_catalog.sinks"
 EVERYDAY = """CREATE TABLE t (id INT PRIMARY KEY, amount NUMERIC(10,2), name TEXT, day DATE, at TIMESTAMPTZ, raw BYTEA, tags TEXT[], u UUID, ok BOOLEAN);

@@ -10,9 +10,9 @@ import tempfile
 import time
 from pathlib import Path
 
-from databases.conftest import Eddyline
-from databases.servers import Postgres
-from event_time.measure import cpu_seconds
+from harness import Server
+from harness import Postgres
+from harness import cpu_seconds
 
 KEY = "\\set aid random(1, 999000)\n"
 KEYS = "".join(f"\\set k{n} random(1, 1000000)\n" for n in range(100))
@@ -149,7 +149,7 @@ def large(server, names):
 
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as folder:
-        measured = Eddyline(Path(folder) / "server")
+        measured = Server(Path(folder) / "server")
         try:
             {function.__name__: function for function in (serving, changes, nexmark, shared, large)}[sys.argv[1]](measured, sys.argv[2:])
         finally:

@@ -6,7 +6,7 @@ import random
 
 import psycopg
 import pytest
-from databases.conftest import Eddyline
+from harness import Server
 
 FIRST, LAST = map(int, os.environ.get("SPEED_SEEDS", "0:1").split(":"))
 TABLES = [
@@ -196,7 +196,7 @@ def test_a_hot_join_key_is_named(server):
 
 
 def test_a_join_that_outgrows_memory_is_quarantined_and_others_go_on(tmp_path):
-    server = Eddyline(tmp_path / "server", EDDYLINE_MEMORY_LIMIT="512MiB")
+    server = Server(tmp_path / "server", EDDYLINE_MEMORY_LIMIT="512MiB")
     try:
         server.run(*TABLES, "CREATE TABLE c (id INT)", "CREATE MATERIALIZED VIEW other AS SELECT count(*) FROM c")
         server.run("CREATE MATERIALIZED VIEW v AS SELECT a.id, b.id AS b FROM a JOIN b ON a.v = b.v", "INSERT INTO a (id, v) SELECT n, 7 FROM generate_series(1, 30000) n")

@@ -11,8 +11,8 @@ from pathlib import Path
 from xml.etree import ElementTree
 
 import sqlalchemy
-from databases.conftest import Eddyline
-from databases.servers import Postgres
+from harness import Server
+from harness import Postgres
 
 
 def outcomes(source, server, query=""):
@@ -37,7 +37,7 @@ def main():
         subprocess.run([sys.executable, "-m", "pip", *download], check=True)
         with tarfile.open(next(folder.glob("*.tar.gz"))) as archive:
             archive.extractall(folder / "source", filter="data")
-        source, postgres, server = next((folder / "source").iterdir()), Postgres(fsync="off"), Eddyline(folder / "data")
+        source, postgres, server = next((folder / "source").iterdir()), Postgres(fsync="off"), Server(folder / "data")
         # Its setup installs citext and hstore, which Eddyline lacks. Neither server gets them.
         setup = source / "lib/sqlalchemy/dialects/postgresql/provision.py"
         setup.write_text(setup.read_text().replace("in _extensions:", "in []:"))

@@ -8,9 +8,9 @@ import time
 
 import psycopg
 import pytest
-from databases.conftest import Eddyline
-from producers.conftest import texts, until
-from transactions.conftest import connect, state
+from harness import Server
+from harness import texts, until
+from harness import connect, state
 
 SEEDS = range(*map(int, os.environ.get("DDL_SEEDS", "0:60").split(":")))
 
@@ -104,7 +104,7 @@ def settled(url):
 def prepared(tmp_path_factory):
     """A folder before any change, and the states before and after each change."""
     folder = tmp_path_factory.mktemp("before")
-    server = Eddyline(folder)
+    server = Server(folder)
     server.run(SETUP)
     states = {None: everything(server.connection)}
     server.kill()
@@ -115,7 +115,7 @@ def prepared(tmp_path_factory):
 def test_a_change_is_whole_or_absent(seed, prepared, tmp_path):
     (folder, states), chance, change = prepared, random.Random(seed), CHANGES[seed % len(CHANGES)]
     if change not in states:
-        server = Eddyline(shutil.copytree(folder, tmp_path / "undisturbed"))
+        server = Server(shutil.copytree(folder, tmp_path / "undisturbed"))
         start = time.monotonic()
         server.run(change)
         states[change] = (time.monotonic() - start, everything(server.connection), jobs(server.connection))
@@ -127,9 +127,9 @@ def test_a_change_is_whole_or_absent(seed, prepared, tmp_path):
     fault = chance.choice([chance.choice(faults), chance.choice(faults), f"{chance.choice(META)}=exit({chance.randint(3, 14)})", None])
     data = shutil.copytree(folder, tmp_path / "data")
     try:
-        server = Eddyline(data, **({"EDDYLINE_FAILPOINTS": fault} if fault else {}))
+        server = Server(data, **({"EDDYLINE_FAILPOINTS": fault} if fault else {}))
     except (AssertionError, psycopg.Error):
-        server = Eddyline(data)
+        server = Server(data)
     try:
         if not fault:
             threading.Timer(chance.uniform(0, seconds), server.process.kill).start()

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import psycopg
 import pytest
-from producers.conftest import texts
-from transactions.conftest import connect, new_database
+from harness import texts
+from harness import connect, new_database
 
 SCRIPTS = {
     f"{path.stem}: {title}": text

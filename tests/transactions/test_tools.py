@@ -7,8 +7,8 @@ import urllib.parse
 from pathlib import Path
 
 import pytest
-from producers.conftest import texts
-from transactions.conftest import connect, new_database
+from harness import texts
+from harness import connect, new_database
 
 
 def tool(*command, cwd=None, given=None, **variables):

@@ -13,8 +13,8 @@ import psycopg
 import pyarrow
 import pytest
 import requests
-from producers.conftest import until
-from transactions.conftest import connect, state
+from harness import until
+from harness import connect, state
 
 
 def message(kind, body=b""):

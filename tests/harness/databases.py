@@ -1,46 +1,31 @@
-"""Real PostgreSQL and MySQL servers in temporary folders.
+"""Real PostgreSQL, MySQL and Redis servers in temporary folders.
 
-Their programs are taken from `TESTED_POSTGRES` or `TESTED_MYSQL`, from the machine, or from conda-forge if micromamba is there.
+`TESTED_POSTGRES`, `TESTED_PGVECTOR`, `TESTED_MYSQL` and `TESTED_REDIS` can name the folders of their programs.
 """
 
-import fcntl
+import json
 import os
 import shutil
-import signal
 import subprocess
 import tempfile
 from pathlib import Path
 
 import psycopg
 import pymysql
-import pytest
-from producers.conftest import free_port, texts, until
+from harness.processes import at_scope_exit, free_port, is_running, spawn
+from harness.programs import program_folder
+from harness.sql import connect, texts
+from harness.waiting import until
 
 # PostgreSQL refuses to run as root.
-USER = "nobody" if os.geteuid() == 0 else None
-
-
-def programs(variable, program, package):
-    """The folder with a server's programs. Several packages are joined by `+`."""
-    if variable in os.environ:
-        return Path(os.environ[variable])
-    if found := shutil.which(program) or max(Path("/usr/lib/postgresql").glob(f"*/bin/{program}"), default=None):
-        return Path(found).resolve().parent
-    home = Path(tempfile.gettempdir()) / f"eddyline-test-{package}"
-    with open(f"{home}.lock", "w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        if not (home / "installed").exists():
-            if not shutil.which("micromamba"):
-                (pytest.fail if os.environ.get("CI") else pytest.skip)(f"neither {program} nor micromamba is installed")
-            subprocess.run(["micromamba", "create", "-y", "-q", "--always-copy", "-p", home, "-c", "conda-forge", *package.split("+")], check=True)
-            (home / "installed").touch()
-    return home / "bin"
+POSTGRES_USER = "nobody" if os.geteuid() == 0 else None
 
 
 def new_folder(user=None):
     folder = Path(tempfile.mkdtemp(prefix="eddyline-test-"))
     if user:
         shutil.chown(folder, user)
+    at_scope_exit(lambda: shutil.rmtree(folder, ignore_errors=True))
     return folder
 
 
@@ -55,7 +40,7 @@ def connected(connect):
 
 
 class Database:
-    """What both servers have in common. `database` is the one that statements run in."""
+    """What PostgreSQL and MySQL have in common. `database` is the one that statements run in."""
 
     def run(self, *statements):
         for statement in statements:
@@ -65,13 +50,8 @@ class Database:
         return self.rows(query)[0][0]
 
     def kill(self):
-        os.killpg(self.process.pid, signal.SIGKILL)
+        self.process.kill()
         self.process.wait()
-
-    def remove(self):
-        if self.process.poll() is None:
-            self.kill()
-        shutil.rmtree(self.folder, ignore_errors=True)
 
     def source(self, name="shop", **options):
         """CREATE SOURCE; a double underscore in an option stands for a dot."""
@@ -91,7 +71,7 @@ class Postgres(Database):
     connector = "postgres-cdc"
 
     def __init__(self, copy_of=None, folder_of_programs=None, **settings):
-        self.programs, self.folder, self.port = folder_of_programs or programs("TESTED_POSTGRES", "initdb", "postgresql"), new_folder(USER), free_port()
+        self.programs, self.folder, self.port = folder_of_programs or program_folder("TESTED_POSTGRES", "initdb", "postgresql"), new_folder(POSTGRES_USER), free_port()
         self.settings = {"wal_level": "logical", "timezone": "UTC", "max_replication_slots": 40, "max_wal_senders": 40} | settings
         self.database = copy_of.database if copy_of else "postgres"
         if copy_of:
@@ -99,26 +79,29 @@ class Postgres(Database):
         else:
             self.program("initdb", "-U", "root", "-A", "trust", "-E", "UTF8", "--locale=C", "-N", "-D", "data")
         self.start()
+        at_scope_exit(self.kill)
 
     def program(self, name, *arguments):
-        subprocess.run([self.programs / name, *arguments], check=True, user=USER, cwd=self.folder, stdout=subprocess.DEVNULL)
+        subprocess.run([self.programs / name, *arguments], check=True, user=POSTGRES_USER, cwd=self.folder, stdout=subprocess.DEVNULL)
 
     def start(self):
         command = [self.programs / "postgres", "-D", "data", "-p", str(self.port), "-k", self.folder]
         command += [f"--{name}={value}" for name, value in self.settings.items()]
         with open(self.folder / "log", "a") as log:
-            self.process = subprocess.Popen(command, user=USER, cwd=self.folder, stderr=log, start_new_session=True)
+            self.process = spawn(command, user=POSTGRES_USER, cwd=self.folder, stderr=log, start_new_session=True)
         self.connection = connected(self.connect)
 
     def kill(self):
         """Every process of the server has a session of its own."""
+        if self.process.poll() is not None:
+            return
         children = subprocess.run(["pgrep", "-P", str(self.process.pid)], capture_output=True, text=True, check=False).stdout.split()
         subprocess.run(["kill", "-9", str(self.process.pid), *children], check=False, stderr=subprocess.DEVNULL)
         self.process.wait()
         until(lambda: [pid for pid in children if is_running(pid)], [])
 
     def connect(self, **options):
-        return psycopg.connect(self.url, **{"autocommit": True, "prepare_threshold": None} | options)
+        return connect(self.url, **options)
 
     @property
     def url(self):
@@ -133,27 +116,27 @@ class Postgres(Database):
         return texts(self.connection, query)
 
 
-def is_running(pid):
-    try:
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0] != "Z"
-    except OSError:
-        return False
+def start_pgvector(**settings):
+    started = Postgres(folder_of_programs=program_folder("TESTED_PGVECTOR", "pgvector", "pgvector", "postgresql"), fsync="off", **settings)
+    started.run("CREATE EXTENSION vector")
+    return started
 
 
 class MySql(Database):
     connector = "mysql-cdc"
 
     def __init__(self, **settings):
-        self.programs, self.folder, self.port = programs("TESTED_MYSQL", "mysqld", "mysql-server"), new_folder(), free_port()
+        self.programs, self.folder, self.port = program_folder("TESTED_MYSQL", "mysqld", "mysql-server"), new_folder(), free_port()
         self.settings, self.database = {"gtid_mode": "ON", "enforce_gtid_consistency": "ON", "performance_schema": "OFF"} | settings, "mysql"
         self.command = [self.programs / "mysqld", "--no-defaults", "--user=root", f"--datadir={self.folder}/data", f"--log-error={self.folder}/log"]
         subprocess.run([*self.command, "--initialize-insecure"], check=True)
         self.start()
+        at_scope_exit(self.kill)
 
     def start(self):
         options = [f"--port={self.port}", f"--socket={self.folder}/socket", "--bind-address=127.0.0.1", "--mysqlx=OFF"]
         options += [f"--{name}={value}" for name, value in self.settings.items()]
-        self.process = subprocess.Popen([*self.command, *options], start_new_session=True)
+        self.process = spawn([*self.command, *options], start_new_session=True)
         self.connection = connected(self.connect)
 
     def connect(self, **options):
@@ -169,3 +152,36 @@ class MySql(Database):
         cursor = self.connection.cursor()
         cursor.execute(query)
         return list(cursor.fetchall())
+
+
+class Redis:
+    """A real server with a password, which syncs every write."""
+
+    def __init__(self):
+        self.programs, self.folder, self.port = program_folder("TESTED_REDIS", "redis-server", "redis-server"), new_folder(), free_port()
+        self.url = f"redis://:p%40ss+word@127.0.0.1:{self.port}/2"
+        self.start()
+        at_scope_exit(self.kill)
+
+    def start(self):
+        options = ["--port", str(self.port), "--bind", "127.0.0.1", "--requirepass", "p@ss+word", "--appendonly", "yes", "--appendfsync", "always"]
+        self.process = spawn([self.programs / "redis-server", *options], cwd=self.folder, stdout=subprocess.DEVNULL)
+        until(lambda: self.text("PING").strip(), '"PONG"')
+
+    def text(self, *words):
+        command = [self.programs / "redis-cli", "-p", str(self.port), "--no-auth-warning", "-a", "p@ss+word", "-n", "2", "--json", *words]
+        return subprocess.run(command, capture_output=True, text=True, check=False).stdout
+
+    def call(self, *words):
+        return json.loads(self.text(*words))
+
+    def all(self, pattern):
+        """Strings and hashes by key, read atomically."""
+        script = """local all = {} for _, key in ipairs(redis.call('KEYS', ARGV[1])) do
+            all[#all + 1] = {key, redis.call(redis.call('TYPE', key).ok == 'hash' and 'HGETALL' or 'GET', key)} end return all"""
+        found = self.call("EVAL", script, "0", pattern)
+        return {key: dict(zip(value[::2], value[1::2], strict=True)) if isinstance(value, list) else value for key, value in found}
+
+    def kill(self):
+        self.process.kill()
+        self.process.wait()

@@ -1,0 +1,48 @@
+"""Starts every server of the Python tests. A server that a test creates is stopped when the test ends."""
+
+from harness.cluster import Cluster
+from harness.databases import POSTGRES_USER, MySql, Postgres, Redis, start_pgvector
+from harness.files import ROOT, SHARED, sql_blocks
+from harness.kafka import Broker
+from harness.mocks import Model, Registry, Web, serve
+from harness.processes import at_scope_exit, cpu_seconds, free_port, run_program, server_scope, spawn
+from harness.programs import debezium_classpath, program_folder, require, unavailable
+from harness.server import IS_CLUSTER, Server
+from harness.sql import connect, new_database, state, texts, unique_name
+from harness.waiting import TIMEOUT, until
+
+__all__ = [
+    "Cluster",
+    "POSTGRES_USER",
+    "MySql",
+    "Postgres",
+    "Redis",
+    "start_pgvector",
+    "ROOT",
+    "SHARED",
+    "sql_blocks",
+    "Broker",
+    "Model",
+    "Registry",
+    "Web",
+    "serve",
+    "at_scope_exit",
+    "cpu_seconds",
+    "free_port",
+    "run_program",
+    "server_scope",
+    "spawn",
+    "debezium_classpath",
+    "program_folder",
+    "require",
+    "unavailable",
+    "IS_CLUSTER",
+    "Server",
+    "connect",
+    "new_database",
+    "state",
+    "texts",
+    "unique_name",
+    "TIMEOUT",
+    "until",
+]

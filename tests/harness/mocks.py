@@ -1,0 +1,121 @@
+"""HTTP mocks: a webhook receiver, a schema registry and an embedding model."""
+
+import hashlib
+import http.server
+import json
+import re
+import threading
+import time
+import urllib.parse
+
+from harness.processes import at_scope_exit
+
+
+def serve(server):
+    """Runs a `socketserver` server in a thread until the test ends."""
+    threading.Thread(target=server.serve_forever, args=[0.1], daemon=True).start()
+    at_scope_exit(server.server_close)
+    at_scope_exit(server.shutdown)
+
+
+class Web:
+    """An HTTP server that answers with `handle(method, path, headers, body)`: status, JSON, and headers."""
+
+    def __init__(self, handle):
+        class Handler(http.server.BaseHTTPRequestHandler):
+            def answer(self):
+                body = self.rfile.read(int(self.headers.get("content-length", 0)))
+                status, answer, *headers = handle(self.command, self.path, self.headers, body)
+                answer = json.dumps(answer).encode()
+                self.send_response(status)
+                for header in [("content-type", "application/json"), ("content-length", len(answer)), *headers]:
+                    self.send_header(*header)
+                self.end_headers()
+                self.wfile.write(answer)
+
+            do_GET = do_POST = answer
+
+            def log_message(self, *_):
+                pass
+
+        self.server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler)
+        self.url = f"http://127.0.0.1:{self.server.server_port}"
+        serve(self.server)
+
+
+class Registry(Web):
+    """The part of Confluent's REST API that its serializers use. It keeps schemas as they are sent, and checks no compatibility."""
+
+    def __init__(self):
+        self.schemas, self.subjects, self.hidden = [], {}, set()
+        super().__init__(self.handle)
+        self.option = f"schema.registry = '{self.url}'"
+
+    def handle(self, method, path, _headers, body):
+        match method, [urllib.parse.unquote(part) for part in path.split("?")[0].strip("/").split("/")]:
+            case "GET", ["schemas", "ids", number] if 0 < int(number) <= len(self.schemas) and int(number) not in self.hidden:
+                return 200, self.schemas[int(number) - 1]
+            case "GET", ["subjects", subject, "versions", version] if subject in self.subjects:
+                versions = self.subjects[subject]
+                return 200, self.version(subject, versions[-1 if version == "latest" else int(version) - 1])
+            case "POST", ["subjects", subject, *registers]:
+                schema = {name: value for name, value in json.loads(body).items() if value and name in ("schema", "schemaType", "references")}
+                if registers and schema not in self.schemas:
+                    self.schemas.append(schema)
+                number = self.schemas.index(schema) + 1 if schema in self.schemas else None
+                if registers and number not in self.subjects.setdefault(subject, []):
+                    self.subjects[subject].append(number)
+                if number in self.subjects.get(subject, []):
+                    # Clients of version 7.0 reject other members.
+                    return 200, {"id": number} if registers else self.version(subject, number)
+        return 404, {"error_code": 40401, "message": "not found"}
+
+    def version(self, subject, number):
+        return self.schemas[number - 1] | {"id": number, "subject": subject, "version": self.subjects[subject].index(number) + 1}
+
+
+class Model(http.server.ThreadingHTTPServer):
+    """An endpoint whose vectors count words. The last element differs in every response, as the low bits of a real model's do."""
+
+    def __init__(self, dimensions=8):
+        super().__init__(("127.0.0.1", 0), ModelHandler)
+        self.dimensions, self.url = dimensions, f"http://127.0.0.1:{self.server_port}/v1"
+        self.requests, self.fault, self.is_open = [], None, threading.Event()
+        self.is_open.set()
+        serve(self)
+        at_scope_exit(self.is_open.set)
+
+    def vector(self, text):
+        counts = [0.0] * (self.dimensions - 1)
+        for word in re.findall(r"\w+", text.lower()):
+            counts[int(hashlib.sha256(word.encode()).hexdigest(), 16) % len(counts)] += 1
+        return [*counts, len(self.requests) / 4096]
+
+    def texts(self):
+        return [text for request in self.requests for text in request["input"]]
+
+    def options(self, **more):
+        return "'" + json.dumps({"api_base": self.url, "model": "words"} | more) + "'"
+
+    def handle_error(self, request, client_address):
+        """Clients are killed in the middle of requests."""
+
+
+class ModelHandler(http.server.BaseHTTPRequestHandler):
+    def do_POST(self):
+        request = json.loads(self.rfile.read(int(self.headers["content-length"])))
+        self.server.requests.append(request | {"path": self.path, "key": self.headers["authorization"], "at": time.monotonic()})
+        self.server.is_open.wait()
+        # The index says which text an embedding is for, not the order.
+        data = [{"index": at, "embedding": self.server.vector(text)} for at, text in enumerate(request["input"])][::-1]
+        status, headers, body = self.server.fault or (200, {}, {"data": data})
+        if any("poison" in text for text in request["input"]):
+            status, body = 400, {"error": {"message": "This model's maximum context length is 8192 tokens"}}
+        self.send_response(status)
+        for name, value in headers.items():
+            self.send_header(name, value)
+        self.end_headers()
+        self.wfile.write(json.dumps(body).encode())
+
+    def log_message(self, *_):
+        """Requests are in `Model.requests`."""

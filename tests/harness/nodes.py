@@ -1,0 +1,22 @@
+"""Eddyline processes. `TESTED_PROGRAM` names the binary, and `TESTED_LOG` its log level."""
+
+import os
+import re
+import subprocess
+
+from harness.processes import spawn
+
+
+def launch(arguments, variables, program=None, pg_port=0):
+    command = [program or os.environ["TESTED_PROGRAM"], "standalone", "--log", os.environ.get("TESTED_LOG", "error"), *arguments]
+    command += ["--pg-listen", f"127.0.0.1:{pg_port}", "--http-listen", "127.0.0.1:0"]
+    return spawn(command, stdout=subprocess.PIPE, text=True, env=os.environ | variables)
+
+
+def addresses_when_ready(process, *schemes):
+    addresses = {}
+    while not addresses.keys() >= set(schemes):
+        line = process.stdout.readline()
+        assert line, "the server ended before it was ready"
+        addresses.update(re.findall(r"(postgres|http)://(?:root@)?([\d.:]+)", line))
+    return addresses

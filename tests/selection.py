@@ -1,0 +1,58 @@
+"""The pytest plugin that selects, skips and orders the tests of one phase of `run.py`, by the markers in `pytest.ini`."""
+
+import collections
+
+import pytest
+from environments import ROOT, TESTS
+
+# Feast's pins conflict with those of the other tests, so only the phase `models` can import this file.
+MODEL_CLIENTS = TESTS / "models/test_clients.py"
+
+pytest.register_assert_rewrite("harness")
+
+
+def pytest_addoption(parser):
+    parser.addoption("--nightly", action="store_true", help="run the nightly tests too")
+    parser.addoption("--phase", choices=["standalone", "cluster", "models"], default="standalone", help="set by run.py")
+
+
+class OtherPhaseModule(pytest.Module):
+    """A file that is not imported, since this phase lacks its packages."""
+
+    def collect(self):
+        if self.config.option.phase == "standalone" and not self.config.option.nightly:
+            pytest.skip("nightly")
+        return []
+
+
+def pytest_pycollect_makemodule(module_path, parent):
+    if parent.config.option.phase == "models":
+        is_importable = "mark.model_clients" in module_path.read_text()
+    else:
+        is_importable = module_path != MODEL_CLIENTS
+    return None if is_importable else OtherPhaseModule.from_parent(parent, path=module_path)
+
+
+def is_selected(item, options):
+    if options.phase == "cluster":
+        return item.get_closest_marker("cluster_sample") or (options.nightly and item.get_closest_marker("cluster_nightly"))
+    return options.phase == "standalone" or item.get_closest_marker("model_clients")
+
+
+def pytest_collection_modifyitems(config, items):
+    config.hook.pytest_deselected(items=[item for item in items if not is_selected(item, config.option)])
+    items[:] = [item for item in items if is_selected(item, config.option)]
+    for item in items:
+        if item.get_closest_marker("nightly") and not config.option.nightly:
+            item.add_marker(pytest.mark.skip("nightly"), append=False)
+        if item.get_closest_marker("needs_shared") and not (ROOT.with_name("shared") / "data/formats").is_dir():
+            item.add_marker(pytest.mark.skip("needs ../shared"), append=False)
+    long_files = {item.path for item in items if item.get_closest_marker("long")}
+    items.sort(key=lambda item: item.path not in long_files)
+
+
+def pytest_terminal_summary(terminalreporter):
+    reports = terminalreporter.stats.get("skipped", [])
+    skips = collections.Counter((report.nodeid.partition("::")[0], report.longrepr[2].removeprefix("Skipped: ")) for report in reports)
+    for (file, reason), count in sorted(skips.items()):
+        terminalreporter.write_line(f"skipped: {count} in {file} ({reason})")
