@@ -1,4 +1,4 @@
-//! How an input reaches a running server: by each of the doors that strangers may knock at.
+//! Sends a fuzz input to a running server, through one of its network interfaces.
 //!
 //! Used by the fuzzer (`main.rs`) and by the test that repeats what it has found (`tests/it/fuzz.rs`).
 #![allow(clippy::disallowed_methods, reason = "it stands outside the server and keeps its own time")]
@@ -10,10 +10,10 @@ use std::time::Duration;
 /// Longer than any answer may take.
 const HANG: Duration = Duration::from_secs(30);
 
-/// The user that inputs run as: none that could lock the others out.
+/// Inputs run as this user, who cannot lock others out.
 pub const USER: &str = "fuzz";
 
-/// What root does before, so that inputs find something; again whenever much has piled up.
+/// Creates the objects that inputs refer to. Root repeats it periodically to clean up.
 pub const SETUP: &str = "
     DROP SCHEMA IF EXISTS f CASCADE; CREATE SCHEMA f; GRANT USAGE, CREATE ON SCHEMA f TO fuzz;
     CREATE TABLE f.t (id INT PRIMARY KEY, a BIGINT, b TEXT, c NUMERIC(10,2), d TIMESTAMP, e DOUBLE PRECISION, f BOOLEAN, g INT[], h JSONB, i UUID);
@@ -22,9 +22,8 @@ pub const SETUP: &str = "
     INSERT INTO f.t (id, a, b, c, d, g, h) VALUES (1, 2, 'x', 1.5, '2020-01-01', '{1,2}', '{\"k\": [1]}'), (2, NULL, NULL, 0, NULL, NULL, NULL);
     GRANT ALL ON f.t, f.u, f.v TO fuzz";
 
-/// Ways in.
 #[derive(Clone, Copy, Debug)]
-pub enum Door {
+pub enum FuzzTarget {
     /// The first bytes of a Postgres connection.
     Startup,
     /// Messages of the Postgres wire, each with its right length; a byte 0x1f ends one.
@@ -40,35 +39,35 @@ pub enum Door {
 }
 
 /// All of them, by name.
-pub const DOORS: [(&str, Door); 6] = [
-    ("startup", Door::Startup),
-    ("wire", Door::Wire),
-    ("sql", Door::Sql),
-    ("rest", Door::Rest),
-    ("arrow", Door::Arrow),
-    ("copy", Door::Copy),
+pub const DOORS: [(&str, FuzzTarget); 6] = [
+    ("startup", FuzzTarget::Startup),
+    ("wire", FuzzTarget::Wire),
+    ("sql", FuzzTarget::Sql),
+    ("rest", FuzzTarget::Rest),
+    ("arrow", FuzzTarget::Arrow),
+    ("copy", FuzzTarget::Copy),
 ];
 
-/// Hands an input over and waits until the server is done with it. An error: it did not answer, or was not there.
-pub fn feed(door: Door, input: &[u8], pg: &str, http: &str) -> Result<()> {
-    // Who has a password keeps out everybody without one.
+/// Sends an input and waits until it is processed. Fails if the server hangs or is unreachable.
+pub fn feed(door: FuzzTarget, input: &[u8], pg: &str, http: &str) -> Result<()> {
+    // Setting a password would enable authentication and lock the fuzzer out.
     if input.windows(8).any(|w| w.eq_ignore_ascii_case(b"password")) {
         return Ok(());
     }
     match door {
-        Door::Startup => exchange(connect(pg)?, input),
-        Door::Wire => {
+        FuzzTarget::Startup => exchange(connect(pg)?, input),
+        FuzzTarget::Wire => {
             let messages: Vec<u8> = input.split(|b| *b == 0x1f).filter_map(|m| Some(message(*m.first()?, &m[1..]))).flatten().collect();
             session(pg, &messages)
         }
-        Door::Sql => session(pg, &message(b'Q', &[input, b"\0"].concat())),
-        Door::Copy => {
+        FuzzTarget::Sql => session(pg, &message(b'Q', &[input, b"\0"].concat())),
+        FuzzTarget::Copy => {
             let (format, rows) = input.split_first().unwrap_or((&0, b""));
             let format = ["text", "csv", "binary"][usize::from(format % 3)];
             let copy = format!("COPY f.t FROM STDIN WITH (FORMAT {format})\0");
             session(pg, &[message(b'Q', copy.as_bytes()), message(b'd', rows), message(b'c', b"")].concat())
         }
-        Door::Rest => {
+        FuzzTarget::Rest => {
             let end = input.iter().position(|b| *b == b'\n').unwrap_or(input.len());
             let (line, body) = (&input[..end], input.get(end + 1..).unwrap_or_default());
             let (method, path) = match line.split_first() {
@@ -79,7 +78,7 @@ pub fn feed(door: Door, input: &[u8], pg: &str, http: &str) -> Result<()> {
             };
             request(http, method, path, "application/json", body)
         }
-        Door::Arrow => request(http, "POST", b"/v1/tables/f.t/rows", "application/vnd.apache.arrow.stream", input),
+        FuzzTarget::Arrow => request(http, "POST", b"/v1/tables/f.t/rows", "application/vnd.apache.arrow.stream", input),
     }
 }
 

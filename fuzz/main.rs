@@ -1,24 +1,24 @@
-//! A server that is fed what a fuzzer makes up, in one process with it. A panic anywhere, a hang and an abort end it and leave the input in a file.
+//! Fuzzes an in-process server. A panic, hang or abort ends the run and saves the input.
 //!
-//! `cargo xtask fuzz SECONDS` builds it and runs all doors.
+//! `cargo xtask fuzz SECONDS` builds it and runs all targets.
 #![no_main]
 
 use eddyline::Node;
 use eddyline::config::Flags;
-use eddyline_fuzz::{DOORS, Door, SETUP, feed};
+use eddyline_fuzz::{DOORS, FuzzTarget, SETUP, feed};
 use libfuzzer_sys::fuzz_target;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::runtime::Runtime;
 use tokio_postgres::NoTls;
 
-/// Inputs between two times that everything which they have created is dropped.
+/// The number of inputs between cleanups.
 const FRESH: usize = 500;
 
 struct Server {
     runtime: Runtime,
     node: Node,
-    door: Door,
+    door: FuzzTarget,
     fed: AtomicUsize,
     _directory: tempfile::TempDir,
 }

@@ -1,6 +1,6 @@
-//! ALTER TABLE: columns come and go while others write, read and look on through views.
+//! ALTER TABLE adds and drops columns under concurrent writes, reads and dependent views.
 
-use crate::harness::{Server, refused, rows, run, value};
+use crate::harness::{TestServer, refused, rows, run, value};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -9,9 +9,9 @@ async fn is_exact(client: &tokio_postgres::Client, view: &str) {
 }
 
 #[tokio::test]
-async fn columns_come_and_go() {
+async fn columns_are_added_and_dropped() {
     let dir = tempfile::tempdir().expect("a folder");
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let client = server.connect().await;
     for table in ["keyed (id int PRIMARY KEY, a text, b int NOT NULL)", "loose (id int, a text, b int NOT NULL)"] {
         run(&client, &format!("CREATE TABLE {table}")).await;
@@ -32,13 +32,13 @@ async fn columns_come_and_go() {
         assert_eq!(rows(&client, &format!("SELECT * FROM v_{name} WHERE id = 7")).await, [["7", "a7", "7", "14"]]);
         assert_eq!(refused(&client, &format!("INSERT INTO {name} (id, b, c) VALUES (8, 8, NULL)")).await.0, "23502");
 
-        // Another name: the old one is free, and views go on.
+        // A rename frees the old name, and views keep working.
         run(&client, &format!("ALTER TABLE {name} RENAME COLUMN a TO label; ALTER TABLE {name} ADD a int")).await;
         run(&client, &format!("UPDATE {name} SET label = label || '!', a = 1 WHERE id = 2")).await;
         assert_eq!(rows(&client, &format!("SELECT a, twice FROM v_{name} WHERE id = 2")).await, [["a2!", "4"]]);
         is_exact(&client, &format!("m_{name}")).await;
 
-        // What is read by others stays, unless they go too.
+        // A column with dependents is dropped only together with them.
         let (code, message) = refused(&client, &format!("ALTER TABLE {name} DROP COLUMN label")).await;
         assert_eq!((code.as_str(), message.contains("depend")), ("2BP01", true), "{message}");
         run(&client, &format!("ALTER TABLE {name} DROP COLUMN d, DROP COLUMN IF EXISTS nothing")).await;
@@ -89,11 +89,11 @@ async fn columns_come_and_go() {
         assert_eq!(refused(&client, statement).await.0, code, "{statement}");
     }
 
-    // It is all there after a crash, and after files were rewritten.
+    // The changes survive a crash and a compaction.
     let all = "SELECT * FROM keyed ORDER BY id";
     let before = rows(&client, all).await;
     server.kill_hard();
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let client = server.connect().await;
     assert_eq!(rows(&client, all).await, before);
     for _ in 0..12 {
@@ -105,9 +105,9 @@ async fn columns_come_and_go() {
 }
 
 #[tokio::test]
-async fn writers_do_not_notice() {
+async fn concurrent_writes_succeed() {
     let dir = tempfile::tempdir().expect("a folder");
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let client = server.connect().await;
     run(&client, "CREATE TABLE t (w int, n int, PRIMARY KEY (w, n)); CREATE TABLE log (w int, n int)").await;
     run(&client, "CREATE MATERIALIZED VIEW sums AS SELECT w, count(*) AS c, sum(n) AS n FROM t GROUP BY w").await;

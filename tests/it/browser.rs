@@ -1,12 +1,12 @@
-//! A real browser (Chromium) with pages that would like to run SQL: no page of another site can, not even one whose name suddenly means this server.
+//! The console in Chromium. No cross-origin page can run SQL, not even through DNS rebinding.
 
-use crate::harness::{Server, run, until, value};
+use crate::harness::{TestServer, run, until, value};
 use std::path::Path;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::process::Command;
 
-/// Tries all that a page can: as the site that it is, to another one with and without its leave, and by a form. Tells what came of it in its title.
+/// Tries same-origin, CORS, no-cors and form requests, and reports the results in its title.
 const PAGE: &str = r#"<!doctype html><title>loaded</title><iframe name=f></iframe><script>
 const sql = n => JSON.stringify({ sql: `CREATE TABLE ${n} (k INT PRIMARY KEY)` });
 const json = { 'content-type': 'application/json' };
@@ -30,7 +30,7 @@ const ask = (what, url, options) => fetch(url, options).then(r => what + r.statu
 })();
 </script>"#;
 
-/// Answers `/page` itself and hands everything else to the server, as if the name had meant another machine before. Gives its port.
+/// Simulates DNS rebinding: serves `/page` and proxies everything else to the server. Returns its port.
 async fn start_site(server: String) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let port = listener.local_addr().expect("an address").port();
@@ -81,9 +81,9 @@ async fn visit(profile: &Path, url: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "nightly"]
-async fn the_console_shows_what_there_is() {
+async fn the_console_lists_catalog_objects() {
     let (dir, profile) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let client = server.connect().await;
     run(&client, "CREATE TABLE orders (id BIGINT PRIMARY KEY, total INT)").await;
     run(&client, "CREATE MATERIALIZED VIEW ratios AS SELECT id, 10 / total AS ratio FROM orders").await;
@@ -91,7 +91,7 @@ async fn the_console_shows_what_there_is() {
     for (path, wanted) in [
         ("", &["orders", "ratios", "materialized view", "ready"][..]),
         ("#/graph", &["<path", "running"]),
-        // JavaScript's own numbers would end with 2.
+        // A JavaScript number would round the last digit to 2.
         ("#/relation/public.ratios", &["9007199254740993", "CREATE MATERIALIZED VIEW"]),
         ("#/errors", &["division by zero"]),
         ("#/sql", &["<textarea"]),
@@ -106,16 +106,16 @@ async fn the_console_shows_what_there_is() {
 #[ignore = "nightly"]
 async fn pages_of_other_sites_run_no_sql() {
     let (dir, profile) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let client = server.connect().await;
     client.batch_execute("CREATE TABLE t (k INT PRIMARY KEY)").await.expect("created");
     let port = start_site(server.http.clone()).await;
     const MADE: &str = "SELECT count(*) FROM eddy_catalog.jobs WHERE name IN ('own', 'other', 'blind', 'form')";
 
-    // The name of another site, which means this server now.
+    // Another site's name now resolves to this server.
     assert_eq!(visit(profile.path(), &format!("http://rebound.example:{port}/page")).await, "own:403 read:403 other:refused blind:refused");
     assert_eq!(value(&client, MADE).await, "0");
-    // The same page does run SQL where it is the server's own: what was refused was refused for its origin.
+    // Control: from the server's own origin, the same page does run SQL.
     assert_eq!(visit(profile.path(), &format!("http://127.0.0.1:{port}/page")).await, "own:200 read:200 other:refused blind:refused");
     until(&client, "SELECT name FROM eddy_catalog.jobs WHERE name <> 't'", |r| r == [["own"]]).await;
 }

@@ -1,6 +1,6 @@
 //! The command line: wrong flags, settings and directories are one clear line and exit code 2.
 
-use crate::harness::{Server, program};
+use crate::harness::{TestServer, program};
 use std::process::Output;
 
 fn output(words: &[&str]) -> Output {
@@ -42,7 +42,7 @@ async fn a_server_starts_with_the_variables_of_a_kubernetes_pod() {
     let dir = tempfile::tempdir().expect("a directory");
     let variables =
         [("EDDYLINE_SERVICE_HOST", "127.0.0.1"), ("EDDYLINE_PORT", "tcp://127.0.0.1:4566"), ("EDDYLINE_ROOT_PASSWORD", "0123456")];
-    let server = Server::start_with(dir.path(), &[], &variables);
+    let server = TestServer::start_with(dir.path(), &[], &variables);
     let login = |password: &str| output(&["sql", "-c", "SELECT 1", "--url", &format!("postgres://root:{password}@{}/dev", server.pg)]);
     assert!(login("0123456").status.success());
     assert!(!login("123456").status.success());
@@ -99,7 +99,7 @@ fn an_unwritable_data_directory() {
 #[test]
 fn a_second_process_on_the_same_directory_is_refused() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let text = refused(&[
         "standalone",
         "--pg-listen",
@@ -114,9 +114,9 @@ fn a_second_process_on_the_same_directory_is_refused() {
 }
 
 #[tokio::test]
-async fn the_shell_has_commands_of_its_own() {
+async fn the_shell_runs_meta_commands() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let url = format!("postgres://root@{}/dev", server.pg);
     let told = |words: &[&str], typed: &str| {
         let mut child = program()
@@ -153,9 +153,9 @@ async fn the_shell_has_commands_of_its_own() {
 }
 
 #[tokio::test]
-async fn a_diagnosis_has_figures_and_no_rows() {
+async fn a_diagnosis_has_stats_and_no_rows() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let client = server.connect().await;
     std::fs::write(dir.path().join("lines.json"), "{\"id\": 1}\n{\"id\": \"private\"}\n").expect("written");
     let path = dir.path().join("*.json");

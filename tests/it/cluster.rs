@@ -1,134 +1,15 @@
-//! A cluster of real processes: meta, compute, compactor and frontends, over one directory as their object store.
+//! Clusters under node loss, leader changes, shard migration and restores, and row locks across frontends.
 
-use crate::harness::{PATIENCE, program, rows, run, until, value};
-use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
-use std::io::{BufRead, BufReader};
-use std::net::TcpListener;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
-use std::time::{Duration, Instant};
-use tokio_postgres::{Client, NoTls};
-
-/// One process.
-pub struct Node {
-    pub child: Child,
-    pg: Option<String>,
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-/// Where the cluster is.
-pub struct Cluster {
-    dir: PathBuf,
-    pub meta: Vec<String>,
-}
-
-pub fn free_address() -> String {
-    TcpListener::bind("127.0.0.1:0").expect("a free port").local_addr().expect("its address").to_string()
-}
-
-impl Cluster {
-    pub fn new(dir: &Path, metas: usize) -> Cluster {
-        Cluster { dir: dir.to_owned(), meta: (0..metas).map(|_| free_address()).collect() }
-    }
-
-    /// Its nodes prove to each other who they are.
-    fn with_certificates(self) -> Cluster {
-        let dir = self.dir.join("tls");
-        std::fs::create_dir(&dir).expect("a directory");
-        let mut params = CertificateParams::new(vec![]).expect("parameters");
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let (authority, own) = (KeyPair::generate().expect("a key"), KeyPair::generate().expect("a key"));
-        let ca = params.self_signed(&authority).expect("signed").pem();
-        let issuer = Issuer::new(params, authority);
-        let node = CertificateParams::new(vec!["127.0.0.1".to_owned()]).and_then(|p| p.signed_by(&own, &issuer)).expect("signed").pem();
-        for (file, text) in [("ca.pem", ca), ("node.pem", node), ("node.key", own.serialize_pem())] {
-            std::fs::write(dir.join(file), text).expect("written");
-        }
-        self
-    }
-
-    /// Starts a process without waiting for it.
-    fn spawn(&self, name: &str, roles: &str, listen: &str) -> Child {
-        self.spawn_with(name, roles, listen, &[])
-    }
-
-    fn spawn_with(&self, name: &str, roles: &str, listen: &str, more: &[&str]) -> Child {
-        self.spawn_command(program(), name, roles, listen, more)
-    }
-
-    pub fn spawn_command(&self, mut command: std::process::Command, name: &str, roles: &str, listen: &str, more: &[&str]) -> Child {
-        command.args(["standalone", "--roles", roles, "--meta", &self.meta.join(","), "--listen", listen]);
-        command.args(["--pg-listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0", "--memory-limit", "512MiB", "--parallelism", "4"]);
-        command.arg("--store-url").arg(self.dir.join("store")).arg("--data-dir").arg(self.dir.join(name));
-        let tls = self.dir.join("tls");
-        if tls.exists() {
-            let files = [("--cluster-cert", "node.pem"), ("--cluster-key", "node.key"), ("--cluster-ca", "ca.pem")];
-            for (flag, file) in files {
-                command.arg(flag).arg(tls.join(file));
-            }
-        }
-        command.args(more);
-        let log = std::env::var("EDDYLINE_TEST_LOG").unwrap_or_else(|_| "warn".into());
-        command.args(["--log", &log]).stdout(Stdio::piped()).spawn().expect("the binary starts")
-    }
-
-    pub fn await_ready(child: Child) -> Node {
-        let mut node = Node { child, pg: None };
-        let mut lines = BufReader::new(node.child.stdout.take().expect("stdout is piped")).lines();
-        loop {
-            let Some(Ok(line)) = lines.next() else { panic!("a node ended before it was ready: {:?}", node.child.wait()) };
-            if let Some((_, rest)) = line.split_once("postgres://root@") {
-                node.pg = rest.split('/').next().map(str::to_owned);
-            }
-            if line.contains("http://") {
-                break;
-            }
-        }
-        std::thread::spawn(move || lines.for_each(drop));
-        node
-    }
-
-    pub fn start(&self, name: &str, roles: &str) -> Node {
-        Self::await_ready(self.spawn(name, roles, &free_address()))
-    }
-
-    pub fn start_metas(&self) -> Vec<Node> {
-        let children: Vec<Child> =
-            self.meta.iter().enumerate().map(|(n, address)| self.spawn(&format!("meta-{n}"), "meta", address)).collect();
-        children.into_iter().map(Self::await_ready).collect()
-    }
-}
-
-pub async fn connect(node: &Node) -> Client {
-    let pg = node.pg.as_ref().expect("a frontend");
-    let (client, connection) = tokio_postgres::connect(&format!("postgres://root@{pg}/dev"), NoTls).await.expect("connects");
-    tokio::spawn(async move {
-        let _ = connection.await;
-    });
-    client
-}
-
-/// Runs a statement again while it is told to.
-pub async fn insist(client: &Client, sql: &str) {
-    let deadline = Instant::now() + PATIENCE;
-    while let Err(error) = client.batch_execute(sql).await {
-        assert!(Instant::now() < deadline, "{sql}: {error:?}");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
-}
+use crate::harness::cluster::{NodeProcess, TestCluster, connect};
+use crate::harness::{rows, run, run_with_retries, until, value};
+use std::time::Duration;
 
 #[tokio::test]
 async fn tables_and_views_live_on_several_nodes_and_survive_the_loss_of_some() {
     let dir = tempfile::tempdir().expect("a directory");
-    let cluster = Cluster::new(dir.path(), 3).with_certificates();
+    let cluster = TestCluster::new(dir.path(), 3).with_certificates();
     let mut metas = cluster.start_metas();
-    let mut computes: Vec<Node> = (0..2).map(|n| cluster.start(&format!("compute-{n}"), "compute")).collect();
+    let mut computes: Vec<NodeProcess> = (0..2).map(|n| cluster.start(&format!("compute-{n}"), "compute")).collect();
     let _compactor = cluster.start("compactor", "compactor");
     let frontends = [cluster.start("frontend-0", "frontend"), cluster.start("frontend-1", "frontend")];
     let (a, b) = (connect(&frontends[0]).await, connect(&frontends[1]).await);
@@ -152,7 +33,7 @@ async fn tables_and_views_live_on_several_nodes_and_survive_the_loss_of_some() {
     let now = rows(&b, expected).await;
     until(&a, "SELECT * FROM sums ORDER BY 1", |r| r == now).await;
 
-    // Another member leads from now on, while somebody writes: no statement fails.
+    // Leadership moves during writes, and no statement fails.
     let follower = until(&a, "SELECT id FROM eddy_catalog.nodes WHERE state = 'follower' LIMIT 1", |r| r.len() == 1).await[0][0].clone();
     let promote = format!("ALTER SYSTEM PROMOTE NODE {follower}");
     let write = async {
@@ -164,18 +45,18 @@ async fn tables_and_views_live_on_several_nodes_and_survive_the_loss_of_some() {
     until(&a, "SELECT id FROM eddy_catalog.nodes WHERE state = 'leader'", |r| r == [[follower.clone()]]).await;
     run(&b, "DELETE FROM t WHERE k = 0").await;
 
-    // The node of the table's queue, or the other one.
+    // The killed node may or may not host the table's DML queue.
     computes.remove(0);
-    insist(&a, "INSERT INTO t SELECT x, x FROM generate_series(5001, 6000) x ON CONFLICT DO NOTHING").await;
+    run_with_retries(&a, "INSERT INTO t SELECT x, x FROM generate_series(5001, 6000) x ON CONFLICT DO NOTHING").await;
     let now = rows(&a, expected).await;
     assert_eq!(value(&a, "SELECT count(*) FROM t").await, "6000");
     until(&b, "SELECT * FROM sums ORDER BY 1", |r| r == now).await;
 
-    // One of three members, the leader as likely as not.
+    // The killed member may or may not be the leader.
     metas.remove(0);
     assert_eq!(value(&a, "SELECT count(*) FROM t").await, "6000", "what is committed can always be read");
-    insist(&b, "UPDATE t SET v = v + 1 WHERE k <= 100").await;
-    insist(&a, "CREATE MATERIALIZED VIEW top AS SELECT k, v FROM t WHERE k > 5990").await;
+    run_with_retries(&b, "UPDATE t SET v = v + 1 WHERE k <= 100").await;
+    run_with_retries(&a, "CREATE MATERIALIZED VIEW top AS SELECT k, v FROM t WHERE k > 5990").await;
     assert_eq!(rows(&a, "SELECT count(*) FROM top").await, [["10"]]);
     let now = rows(&b, expected).await;
     until(&a, "SELECT * FROM sums ORDER BY 1", |r| r == now).await;
@@ -184,7 +65,7 @@ async fn tables_and_views_live_on_several_nodes_and_survive_the_loss_of_some() {
 #[tokio::test]
 async fn sessions_on_several_frontends_change_the_same_rows_one_after_the_other() {
     let dir = tempfile::tempdir().expect("a directory");
-    let cluster = Cluster::new(dir.path(), 1);
+    let cluster = TestCluster::new(dir.path(), 1);
     let _meta = cluster.start_metas();
     let _compute = cluster.start("compute", "compute,compactor");
     let frontends = [cluster.start("frontend-0", "frontend"), cluster.start("frontend-1", "frontend")];
@@ -228,7 +109,7 @@ async fn shards_move_without_a_failed_statement_and_a_new_cluster_goes_on_from_a
     let dir = tempfile::tempdir().expect("a directory");
     let (a, backup);
     {
-        let cluster = Cluster::new(dir.path(), 1);
+        let cluster = TestCluster::new(dir.path(), 1);
         let _meta = cluster.start_metas();
         let first = cluster.start("compute-0", "compute,compactor");
         let frontend = cluster.start("frontend", "frontend");
@@ -236,7 +117,7 @@ async fn shards_move_without_a_failed_statement_and_a_new_cluster_goes_on_from_a
         run(&a, "CREATE TABLE t (k BIGINT PRIMARY KEY, v BIGINT)").await;
         run(&a, "CREATE MATERIALIZED VIEW sums AS SELECT v % 10 AS g, count(*) AS n, sum(k) AS s FROM t GROUP BY v % 10").await;
 
-        // A second node comes and gets shards, then the first one is to go: every statement succeeds meanwhile.
+        // A second node joins, then the first is drained. Every statement succeeds meanwhile.
         let writer = connect(&frontend).await;
         let (stop, mut stopped) = tokio::sync::oneshot::channel::<()>();
         let writing = tokio::spawn(async move {
@@ -266,15 +147,15 @@ async fn shards_move_without_a_failed_statement_and_a_new_cluster_goes_on_from_a
     for entry in std::fs::read_dir(dir.path()).expect("lists").flatten().filter(|e| e.file_name() != "store") {
         std::fs::remove_dir_all(entry.path()).expect("removes");
     }
-    let cluster = Cluster::new(dir.path(), 1);
+    let cluster = TestCluster::new(dir.path(), 1);
     let meta = cluster.spawn_with("meta-0", "meta", &cluster.meta[0], &["--restore", "latest"]);
-    let _meta = Cluster::await_ready(meta);
+    let _meta = TestCluster::await_ready(meta);
     let _compute = cluster.start("compute-2", "compute,compactor");
     let frontend = cluster.start("frontend-2", "frontend");
     let b = connect(&frontend).await;
     assert_eq!(backup.1, "before");
     assert_eq!(value(&b, "SELECT count(*) FROM t").await, backup.0.to_string());
-    insist(&b, "INSERT INTO t VALUES (-1, 0)").await;
+    run_with_retries(&b, "INSERT INTO t VALUES (-1, 0)").await;
     assert_eq!(rows(&b, "VERIFY MATERIALIZED VIEW sums").await.len(), 0);
     until(&b, "SELECT sum(n) FROM sums", |r| r[0][0] == (backup.0 + 1).to_string()).await;
 }
@@ -283,9 +164,9 @@ async fn shards_move_without_a_failed_statement_and_a_new_cluster_goes_on_from_a
 #[ignore = "needs ../shared"]
 async fn flights_and_nexmark_have_their_results_on_three_nodes() {
     let dir = tempfile::tempdir().expect("a directory");
-    let cluster = Cluster::new(dir.path(), 1);
+    let cluster = TestCluster::new(dir.path(), 1);
     let _meta = cluster.start_metas();
-    let _computes: Vec<Node> = (0..3).map(|n| cluster.start(&format!("compute-{n}"), "compute,compactor")).collect();
+    let _computes: Vec<NodeProcess> = (0..3).map(|n| cluster.start(&format!("compute-{n}"), "compute,compactor")).collect();
     let frontend = cluster.start("frontend", "frontend");
     let client = connect(&frontend).await;
     run(&client, "SET streaming_parallelism = 6").await;

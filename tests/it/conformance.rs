@@ -4,8 +4,8 @@
 //! `refused in a view`, or `differs: reason`. A mark that no longer holds fails the test too. Each case is rolled back.
 //! With `EDDYLINE_POSTGRES` and `BLESS=1` the answers are recorded anew. `EDDYLINE_CASES` names one file to run instead of all.
 
-use crate::harness::{Server, run, tell};
-use crate::postgres::Postgres;
+use crate::harness::postgres::PostgresServer;
+use crate::harness::{TestServer, error_text, run};
 use eddyline_expr::rules;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -113,7 +113,7 @@ async fn answer(client: &Client, case: &Case) -> (String, String) {
             Ok(part) => parts.push(part),
             Err(error) => {
                 let state = error.code().unwrap_or_else(|| panic!("{sql}: {error}"));
-                (parts, message) = (vec![format!("error {}", state.code())], tell(&error));
+                (parts, message) = (vec![format!("error {}", state.code())], error_text(&error));
                 break;
             }
         }
@@ -122,15 +122,15 @@ async fn answer(client: &Client, case: &Case) -> (String, String) {
     (parts.join(" / "), message)
 }
 
-async fn with_tables() -> (Server, Client, tempfile::TempDir) {
+async fn with_tables() -> (TestServer, Client, tempfile::TempDir) {
     let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("a directory");
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let client = server.connect().await;
     run(&client, TABLES).await;
     (server, client, dir)
 }
 
-async fn record(reference: &Postgres) {
+async fn record(reference: &PostgresServer) {
     let client = reference.connect("conformance").await;
     run(&client, TABLES).await;
     for file in files() {
@@ -146,7 +146,7 @@ async fn record(reference: &Postgres) {
 #[tokio::test]
 async fn statements_give_the_answers_of_postgres() {
     if std::env::var_os("BLESS").is_some()
-        && let Some(reference) = Postgres::find().await
+        && let Some(reference) = PostgresServer::start_if_requested().await
     {
         record(&reference).await;
     }
@@ -191,7 +191,7 @@ async fn parameters_give_the_answers_of_constants() {
     ] {
         let run_as = async |text: &str| {
             run(&client, "BEGIN").await;
-            let messages = client.simple_query(text).await.unwrap_or_else(|error| panic!("{text}: {}", tell(&error)));
+            let messages = client.simple_query(text).await.unwrap_or_else(|error| panic!("{text}: {}", error_text(&error)));
             run(&client, "ROLLBACK").await;
             let cells = |row: &tokio_postgres::SimpleQueryRow| (0..row.len()).map(|at| cell(row.get(at), "")).collect::<Vec<_>>();
             let mut rows: Vec<_> =
@@ -225,7 +225,7 @@ async fn no_optimizer_rule_changes_an_answer() {
 #[tokio::test]
 async fn views_equal_their_queries_under_changes() {
     let all: Vec<Case> = files().iter().flat_map(|file| cases(file)).filter(Case::has_plan).collect();
-    let (reference, mut failures) = (Postgres::find().await, Vec::new());
+    let (reference, mut failures) = (PostgresServer::start_if_requested().await, Vec::new());
     for batch in all.chunks(VIEWS_AT_ONCE) {
         let (_server, client, _dir) = with_tables().await;
         let mut views = Vec::new();
@@ -235,7 +235,7 @@ async fn views_equal_their_queries_under_changes() {
             match client.batch_execute(&format!("CREATE MATERIALIZED VIEW v{number} ({}) AS {}", columns.join(", "), case.sql)).await {
                 Ok(()) if case.mark.is_empty() => views.push((format!("SELECT * FROM v{number}"), &case.sql)),
                 Err(error) if !case.mark.is_empty() && matches!(error.code().map(|state| state.code()), Some("0A000" | "42883")) => {}
-                other => failures.push(format!("create: {}\n  {:?}", case.sql, other.map_err(|error| tell(&error)))),
+                other => failures.push(format!("create: {}\n  {:?}", case.sql, other.map_err(|error| error_text(&error)))),
             }
         }
         let postgres = if let Some(reference) = &reference { Some(reference.connect("conformance_views").await) } else { None };
@@ -245,8 +245,8 @@ async fn views_equal_their_queries_under_changes() {
                 run(postgres, theirs).await;
             }
             for (view, sql) in std::mem::take(&mut views) {
-                let stored = result(&client, &view, false).await.map_err(|error| tell(&error));
-                match result(postgres.as_ref().unwrap_or(&client), sql, false).await.map_err(|error| tell(&error)) {
+                let stored = result(&client, &view, false).await.map_err(|error| error_text(&error));
+                match result(postgres.as_ref().unwrap_or(&client), sql, false).await.map_err(|error| error_text(&error)) {
                     Ok(computed) if stored.as_ref() == Ok(&computed) => views.push((view, sql)),
                     computed => failures.push(format!("view: {sql}\n  query: {computed:?}\n  view:  {stored:?}")),
                 }

@@ -2,16 +2,15 @@
 //!
 //! Every address here is that of a mock which the test has started.
 
-use crate::cluster::{Cluster, connect, free_address};
-use crate::harness::{PATIENCE, Server, program, refused, rows, run, tell, until, value};
+mod redaction;
+
+use crate::harness::cluster::{TestCluster, connect};
+use crate::harness::{TIMEOUT, TestServer, free_address, program, refused, rows, run, until, value};
 use crate::passwords::{login, send};
-use crate::rest::request_with;
-use base64::Engine;
 use eddyline_protocol::connector::options::{self, OptionType};
 use std::io::{Read, Write};
 use std::net::TcpListener;
 use std::path::Path;
-use std::process::{Child, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio_postgres::{AsyncMessage, Client, NoTls};
@@ -20,7 +19,7 @@ const MARKER: &str = "Hush5f1c";
 const USER: &str = "CREATE USER u; CREATE SCHEMA AUTHORIZATION u; GRANT CREATE ON DATABASE dev TO u; \
                     CREATE TABLE t (id int PRIMARY KEY, body text); INSERT INTO t VALUES (1, 'a'); GRANT SELECT ON t TO u";
 
-/// A server that notes what it receives.
+/// A server that records what it receives.
 struct Mock {
     address: String,
     received: Arc<Mutex<String>>,
@@ -68,7 +67,7 @@ impl Mock {
     }
 
     async fn wait_for(&self, text: &str) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while !self.received().contains(text) {
             assert!(Instant::now() < deadline, "{text} is not in {}", self.received());
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -121,7 +120,7 @@ async fn changed_secrets_are_checked_again(root: &Client, dir: &Path) {
     shows(root, "sources", "lines", "in none of the folders").await;
     shows(root, "sinks", "copy", "in none of the folders").await;
 
-    // The owner's privileges are those of now, and a refused connector keeps asking.
+    // The owner's current privileges apply, and a denied connector keeps retrying.
     run(root, "ALTER TABLE lines OWNER TO u").await;
     shows(root, "sources", "lines", "permission denied for secret source").await;
     run(root, &format!("GRANT USAGE ON SECRET source TO u; ALTER SECRET source AS '{dir}/open/*.csv'")).await;
@@ -140,18 +139,18 @@ async fn changed_secrets_are_checked_again(root: &Client, dir: &Path) {
 #[tokio::test]
 async fn a_connector_is_authorized_each_time_it_opens() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start_with(&dir.path().join("data"), &["--file-roots", &dir.path().join("open").display().to_string()], &[]);
+    let server = TestServer::start_with(&dir.path().join("data"), &["--file-roots", &dir.path().join("open").display().to_string()], &[]);
     changed_secrets_are_checked_again(&server.connect().await, dir.path()).await;
 }
 
 #[tokio::test]
 async fn a_connector_is_authorized_on_a_cluster() {
     let dir = tempfile::tempdir().expect("a directory");
-    let cluster = Cluster::new(dir.path(), 1);
+    let cluster = TestCluster::new(dir.path(), 1);
     let _metas = cluster.start_metas();
     let roots = dir.path().join("open").display().to_string();
     let start =
-        |name, roles| Cluster::await_ready(cluster.spawn_command(program(), name, roles, &free_address(), &["--file-roots", &roots]));
+        |name, roles| TestCluster::await_ready(cluster.spawn_command(program(), name, roles, &free_address(), &["--file-roots", &roots]));
     let nodes = [start("one", "compute,compactor"), start("two", "compute"), start("front", "frontend")];
     changed_secrets_are_checked_again(&connect(&nodes[2]).await, dir.path()).await;
 }
@@ -166,7 +165,7 @@ async fn every_file_that_an_option_names_follows_the_file_rules() {
     write(&dir.path().join("shut/m.proto"), "syntax = \"proto3\"; message M { int32 a = 1; }");
     write(&dir.path().join("open/n.proto"), "syntax = \"proto3\"; import \"shut/m.proto\"; message N { M m = 1; }");
     std::fs::File::create(at("open/huge.avsc")).and_then(|file| file.set_len(4 << 30)).expect("a sparse file");
-    let server = Server::start_with(&dir.path().join("data"), &["--file-roots", &at("open")], &[]);
+    let server = TestServer::start_with(&dir.path().join("data"), &["--file-roots", &at("open")], &[]);
     let root = server.connect().await;
     run(&root, USER).await;
     let user = login(&server, "u", "u").await.expect("u");
@@ -220,7 +219,7 @@ async fn wildcards_follow_no_link_out_and_enter_no_folder_with_an_underscore() {
     std::os::unix::fs::symlink(open.join("c"), open.join("in/inside.json")).expect("a link");
     std::os::unix::fs::symlink(dir.path().join("shut/d"), open.join("in/away.json")).expect("a link");
     let open = open.display().to_string();
-    let server = Server::start_with(&dir.path().join("data"), &["--file-roots", &open], &[]);
+    let server = TestServer::start_with(&dir.path().join("data"), &["--file-roots", &open], &[]);
     let root = server.connect().await;
     let table = |name: &str, path: &str| {
         format!(
@@ -248,7 +247,7 @@ async fn the_region_and_the_bucket_do_not_choose_the_host() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = Mock::refusing();
     let other = Mock::refusing();
-    let server = Server::start_with(dir.path(), &["--store-endpoints", &format!("http://{}", store.address)], &[]);
+    let server = TestServer::start_with(dir.path(), &["--store-endpoints", &format!("http://{}", store.address)], &[]);
     run(&server.connect().await, USER).await;
     let user = login(&server, "u", "u").await.expect("u");
     let port = other.address.split_once(':').expect("an address").1;
@@ -271,7 +270,7 @@ async fn the_region_and_the_bucket_do_not_choose_the_host() {
 #[tokio::test]
 async fn the_credentials_of_a_connection_stay_with_its_address() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let root = server.connect().await;
     run(&root, &format!("{USER}; CREATE SECRET word AS '{MARKER}'")).await;
     let user = login(&server, "u", "u").await.expect("u");
@@ -309,7 +308,7 @@ async fn the_credentials_of_a_connection_stay_with_its_address() {
         run(&root, &format!("REVOKE USAGE ON CONNECTION {name} FROM u")).await;
         run(&user, &format!("ALTER SINK u.{name} SET sink_rate_limit = 100")).await;
         shows(&user, "sinks", name, "permission denied for connection").await;
-        // Neither does it help that the connection is gone, or that the user makes one of its name.
+        // Dropping the connection, or creating another of the same name, does not lift the restriction.
         run(&root, &format!("DROP CONNECTION {name}")).await;
         run(&user, &format!("CREATE CONNECTION {name} WITH ({moved})")).await;
         denied(&user, &format!("ALTER SINK u.{name} SET ({moved})")).await;
@@ -322,7 +321,7 @@ async fn the_credentials_of_a_connection_stay_with_its_address() {
 #[tokio::test]
 async fn embeddings_are_authorized_each_time_they_open() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let root = server.connect().await;
     let model = Mock::refusing();
     run(&root, &format!("{USER}; CREATE SECRET word AS '{MARKER}'")).await;
@@ -340,254 +339,10 @@ async fn embeddings_are_authorized_each_time_they_open() {
     until(&user, &reason("borrowed"), |rows| rows[0][0].contains("401")).await;
 }
 
-/// A server whose log is a file.
-struct Logged {
-    child: Child,
-    pg: String,
-    http: String,
-}
-
-impl Logged {
-    fn start(dir: &Path) -> Logged {
-        let pg = free_address();
-        let http = free_address();
-        let log = std::fs::File::create(dir.join("log")).expect("a file");
-        let mut command = program();
-        command.args(["standalone", "--pg-listen", &pg, "--http-listen", &http, "--log", "debug", "--data-dir"]).arg(dir.join("data"));
-        Logged { child: command.stdout(Stdio::null()).stderr(log).spawn().expect("the binary starts"), pg, http }
-    }
-
-    fn url(&self, user: &str) -> String {
-        format!("postgres://{user}:{user}@{}/dev", self.pg)
-    }
-
-    async fn connect(&self, user: &str) -> Client {
-        let deadline = Instant::now() + PATIENCE;
-        loop {
-            match tokio_postgres::connect(&self.url(user), NoTls).await {
-                Ok((client, connection)) => {
-                    tokio::spawn(connection);
-                    return client;
-                }
-                Err(error) => assert!(Instant::now() < deadline, "{error}"),
-            }
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    }
-
-    fn request(&self, user: &str, path: &str, sql: Option<&str>) -> String {
-        let credentials = format!("Basic {}", base64::engine::general_purpose::STANDARD.encode(format!("{user}:{user}")));
-        let body = sql.map(|sql| serde_json::json!({ "sql": sql }));
-        request_with(&self.http, if sql.is_some() { "POST" } else { "GET" }, path, &[("authorization", &credentials)], body.as_ref()).body
-    }
-}
-
-impl Drop for Logged {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-/// Fails if a text has the marker: as text, or as the digits of its bytes.
-fn assert_clean(what: &str, text: &str) {
-    let decimal = MARKER.bytes().map(|byte| byte.to_string()).collect::<Vec<_>>();
-    let hexadecimal: String = MARKER.bytes().map(|byte| format!("{byte:02x}")).collect();
-    let text = text.to_lowercase();
-    for form in [MARKER.to_lowercase(), hexadecimal, decimal.join(","), decimal.join(", ")] {
-        let found = text.find(&form).map(|at| &text[text.floor_char_boundary(at.saturating_sub(300))..at + form.len()]);
-        assert!(found.is_none(), "{what} shows a credential: {found:?}");
-    }
-}
-
-/// The rows or the error of a statement.
-async fn answer(client: &Client, sql: &str) -> String {
-    match client.simple_query(sql).await {
-        Ok(messages) => {
-            let cells = |row: &tokio_postgres::SimpleQueryRow| (0..row.len()).filter_map(|at| row.get(at)).collect::<Vec<_>>().join("|");
-            let found = messages.iter().filter_map(|message| match message {
-                tokio_postgres::SimpleQueryMessage::Row(row) => Some(cells(row)),
-                _ => None,
-            });
-            found.collect::<Vec<_>>().join("\n")
-        }
-        Err(error) => format!("{} {:?}", tell(&error), error.as_db_error().and_then(|error| error.hint())),
-    }
-}
-
-/// Each declared option that can hold a credential, with values that do.
-fn marked_options(address: &str) -> Vec<(String, String)> {
-    let values = |of: OptionType| match of {
-        OptionType::Secret => vec![MARKER.to_owned()],
-        OptionType::Url(_) => vec![format!("x://a:{MARKER}@{address}/?token={MARKER}")],
-        OptionType::Location => vec![format!("s3://b/?endpoint=http://{address}&secret_access_key={MARKER}&session_token={MARKER}")],
-        OptionType::Text | OptionType::Integer | OptionType::Boolean | OptionType::Duration | OptionType::File => Vec::new(),
-    };
-    let name = |name: &str| if name.ends_with('.') { format!("{name}x") } else { name.to_owned() };
-    let declared = options::all().flat_map(|option| values(option.value).into_iter().map(move |value| (name(option.name), value)));
-    declared.chain([("pasword".to_owned(), MARKER.to_owned())]).collect()
-}
-
-#[tokio::test]
-async fn no_credential_is_shown_anywhere() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let server = Logged::start(dir.path());
-    let root = server.connect("root").await;
-    run(&root, &format!("{USER}; ALTER USER root PASSWORD 'root'; ALTER USER u PASSWORD 'u'; CREATE USER other PASSWORD '{MARKER}'")).await;
-    let user = server.connect("u").await;
-    let web = Mock::refusing();
-    let redis = Mock::redis();
-    let url = format!("http://a:{MARKER}@{}/in?token={MARKER}", web.address);
-    let model = format!("{{\"api_base\": \"http://{}\", \"model\": \"m\", \"api_key\": \"{MARKER}\"}}", web.address);
-    let relations = [
-        (
-            "SINK",
-            "web",
-            format!(
-                "AS SELECT * FROM t WHERE id > 0 WITH (connector = 'http', type = 'debezium', url = '{url}', http.header.x = '{MARKER}', signature.secret = '{MARKER}')"
-            ),
-        ),
-        ("SINK", "sealed", "FROM t WITH (connector = 'http', type = 'debezium', url = SECRET address)".to_owned()),
-        (
-            "SINK",
-            "cache",
-            format!(
-                "FROM t WITH (connector = 'redis', type = 'upsert', primary_key = 'id', redis.url = 'redis://a:{MARKER}@{}')",
-                redis.address
-            ),
-        ),
-        (
-            "SOURCE",
-            "bucket",
-            format!(
-                "(a int) WITH (connector = 'file', path = 's3://b/*?endpoint=http://{}&access_key_id={MARKER}&secret_access_key={MARKER}&session_token={MARKER}') FORMAT PLAIN ENCODE CSV",
-                web.address
-            ),
-        ),
-        ("MATERIALIZED VIEW", "from_bucket", "AS SELECT * FROM bucket".to_owned()),
-        ("TABLE", "hook", format!("(a int) WITH (connector = 'webhook', signature.header = 'x', signature.secret = $${MARKER}$$)")),
-        ("VIEW", "plain", format!("AS SELECT openai_embedding('{model}', 'a') AS v")),
-        ("MATERIALIZED VIEW", "embedded", format!("AS SELECT id, openai_embedding('{model}', body) AS v FROM t")),
-        ("MATERIALIZED VIEW", "connected", "AS SELECT id, openai_embedding('{\"connection\": \"model\"}', body) AS v FROM t".to_owned()),
-    ];
-    run(&root, &format!("CREATE SECRET address AS '{url}'")).await;
-    run(&root, &format!("CREATE CONNECTION model WITH (api_base = 'http://{}', model = 'm', api_key = '{MARKER}')", web.address)).await;
-    run(&root, &format!("CREATE FUNCTION embed(text) RETURNS vector LANGUAGE sql AS $$ SELECT openai_embedding('{model}', $1) $$")).await;
-    for (kind, name, rest) in &relations {
-        run(&root, &format!("CREATE {kind} {name} {rest}")).await;
-    }
-    run(&root, &format!("ALTER SINK cache SET redis.password TO '{MARKER}'")).await;
-    run(&root, "GRANT SELECT ON ALL TABLES IN SCHEMA public TO u; GRANT USAGE ON CONNECTION model TO u").await;
-    until(&root, "SELECT count(last_error) FROM eddy_catalog.sinks WHERE name IN ('web', 'sealed')", |rows| rows == [["2"]]).await;
-    until(&root, "SELECT count(reason) FROM eddy_catalog.jobs WHERE name IN ('from_bucket', 'embedded', 'connected')", |rows| {
-        rows == [["3"]]
-    })
-    .await;
-    assert!(web.received().contains(MARKER) && redis.received().contains(MARKER), "the credentials are in use");
-
-    // The answers to statements that have credentials themselves. They also go to the audit log.
-    for (at, (name, value)) in marked_options(&web.address).iter().enumerate() {
-        for sql in [
-            format!("CREATE CONNECTION c{at} WITH ({name} = '{value}')"),
-            format!("CREATE SOURCE u.s (a int) WITH (connector = 'datagen') FORMAT PLAIN ENCODE JSON ({name} = E'{value}')"),
-            format!("ALTER SINK cache SET {name} TO '{value}'"),
-            format!("EXPLAIN CREATE SINK s FROM t WITH (connector = 'blackhole', {name} = '{value}')"),
-            format!("CREATE SINK s FROM t WITH ({name} '{value}')"),
-            format!("SELECT 1; CRATE SINK s FROM t WITH (connector = 'http', {name} = '{value}"),
-        ] {
-            assert_clean(&sql, &answer(&user, &sql).await);
-            assert_clean(&sql, &server.request("u", "/v1/sql", Some(&sql)));
-        }
-    }
-    let registry = format!(
-        "CREATE SOURCE u.s (*) WITH (connector = 'kafka', topic = 't', properties.bootstrap.server = '{}') FORMAT PLAIN ENCODE AVRO (schema.registry = '{url}')",
-        web.address
-    );
-    let mut statements = vec![registry];
-    let call = "openai_embedding('{\"connection\": \"model\"}', body)";
-    for query in [
-        "SELECT * FROM plain".to_owned(),
-        "SELECT * FROM bucket".to_owned(),
-        "SELECT embed('a')".to_owned(),
-        format!("SELECT id, (SELECT {call} FROM t x WHERE x.id = t.id LIMIT 1) FROM t"),
-        format!("SELECT {call} FROM t"),
-        format!("SELECT {call} FROM (VALUES ('a')) v (body)"),
-        format!("SELECT id FROM t WHERE vector_norm({call}) > 0"),
-        format!("SELECT count({call}) FROM t GROUP BY {call} ORDER BY {call}"),
-        format!("SELECT id, {call} <-> '[1]' FROM t ORDER BY 2 LIMIT 1"),
-    ] {
-        let forms = [
-            "",
-            "EXPLAIN",
-            "EXPLAIN (FORMAT JSON)",
-            "EXPLAIN ANALYZE",
-            "EXPLAIN CREATE MATERIALIZED VIEW u.v AS",
-            "EXPLAIN CREATE TABLE u.v AS",
-        ];
-        statements.extend(forms.map(|form| format!("{form} {query}")));
-    }
-    statements.extend([
-        format!("EXPLAIN INSERT INTO t SELECT id, {call}::text FROM t"),
-        format!("EXPLAIN UPDATE t SET body = {call}::text"),
-        format!("EXPLAIN DELETE FROM t WHERE {call} IS NULL"),
-    ]);
-    statements.extend(relations.iter().map(|(kind, name, _)| format!("SHOW CREATE {kind} {name}")));
-    statements.push("EXPLAIN ANALYZE MATERIALIZED VIEW embedded".into());
-    statements.push("SELECT pg_get_viewdef(oid) FROM pg_class WHERE relkind IN ('v', 'm')".into());
-    statements.push("SELECT pg_get_functiondef(oid) FROM pg_proc WHERE proname = 'embed'".into());
-    let tables = "SELECT table_schema || '.' || table_name FROM information_schema.tables WHERE table_schema NOT IN ('public', 'u')";
-    let more = [
-        "pg_views",
-        "pg_matviews",
-        "pg_proc",
-        "pg_foreign_table",
-        "pg_stat_activity",
-        "information_schema.views",
-        "information_schema.routines",
-    ];
-    statements
-        .extend(rows(&root, tables).await.concat().iter().map(String::as_str).chain(more).map(|table| format!("SELECT * FROM {table}")));
-    // It stays this session's last statement.
-    let idle = server.connect("u").await;
-    run(&idle, &format!("CREATE CONNECTION idle WITH (password = '{MARKER}')")).await;
-    for (name, client) in [("u", &user), ("root", &root)] {
-        for sql in &statements {
-            assert_clean(sql, &answer(client, sql).await);
-        }
-        let families =
-            ["tables", "sources", "sinks", "views", "jobs", "errors", "tables/hook", "sources/bucket", "sinks/web", "views/embedded"];
-        for path in families.map(|family| format!("/v1/{family}")).iter().map(String::as_str).chain(["/metrics"]) {
-            assert_clean(path, &server.request(name, path, None));
-        }
-        let file = dir.path().join("diagnosis.json");
-        let done = program().args(["ctl", "diagnose"]).arg(&file).args(["--url", &server.url(name), "--http", &server.http]).output();
-        assert!(done.expect("it runs").status.success());
-        assert_clean("the diagnosis", &std::fs::read_to_string(file).expect("written"));
-    }
-    let log = std::fs::read_to_string(dir.path().join("log")).expect("a log");
-    assert!(log.contains("ALTER SINK cache SET redis.password TO '***'"), "statements are logged");
-    assert_clean("the log", &log);
-    let shown = answer(&root, "SHOW CREATE SINK web").await;
-    assert!(shown.contains(&format!("url = 'http://a:***@{}/in?token=***'", web.address)), "{shown}");
-}
-
-#[tokio::test]
-async fn a_query_is_stored_as_written() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path());
-    let root = server.connect().await;
-    let table = "CREATE TABLE t (is_secret boolean, password text CHECK (password = 'a'))";
-    let sink = "CREATE SINK s AS SELECT * FROM t WHERE is_secret = false AND password = 'a' WITH (connector = 'blackhole')";
-    run(&root, &format!("{table}; {sink}")).await;
-    assert_eq!(rows(&root, "SHOW CREATE TABLE t").await[0][1], table);
-    assert_eq!(rows(&root, "SHOW CREATE SINK s").await[0][1], sink);
-    run(&root, "ALTER TABLE t RENAME TO other").await;
-}
-
 #[tokio::test]
 async fn an_option_without_effect_raises_a_warning() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(&dir.path().join("data"));
+    let server = TestServer::start(&dir.path().join("data"));
     let (client, mut connection) = tokio_postgres::connect(&format!("postgres://root@{}/dev", server.pg), NoTls).await.expect("connects");
     let warnings = Arc::new(Mutex::new(Vec::new()));
     let noted = warnings.clone();
@@ -634,7 +389,7 @@ async fn an_option_without_effect_raises_a_warning() {
 #[tokio::test]
 async fn a_webhook_table_with_one_jsonb_column_stores_the_body() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let root = server.connect().await;
     run(&root, "CREATE TABLE wh (data JSONB) WITH (connector = 'webhook')").await;
     run(&root, "CREATE TABLE stamped (at timestamptz DEFAULT now(), kind text DEFAULT 'none', data JSONB) WITH (connector = 'webhook')")

@@ -1,11 +1,12 @@
-//! Dashboards and alerts ask for what there is.
+//! Dashboards and alerts query only metrics that exist.
 
-use crate::harness::{PATIENCE, Server, nightly, run};
-use crate::rest::{request, request_to};
+use crate::harness::http::{request, request_to};
+use crate::harness::prometheus::PrometheusServer;
+use crate::harness::{TIMEOUT, TestServer, nightly, run};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 fn config(path: &str) -> String {
@@ -33,8 +34,8 @@ fn names(text: &str) -> BTreeSet<String> {
     words.filter(|w| w.starts_with("eddyline_")).map(str::to_owned).collect()
 }
 
-async fn busy_server(dir: &Path) -> Server {
-    let server = Server::start(dir);
+async fn busy_server(dir: &Path) -> TestServer {
+    let server = TestServer::start(dir);
     let client = server.connect().await;
     run(&client, "CREATE TABLE t (k BIGINT PRIMARY KEY, v BIGINT)").await;
     run(&client, "CREATE MATERIALIZED VIEW s AS SELECT v, count(*) AS n FROM t GROUP BY v").await;
@@ -57,7 +58,7 @@ async fn every_metric_of_dashboards_and_alerts_exists() {
     assert!(wanted.remove("eddyline_source_lag_messages"));
     // `tests/databases` looks for these.
     wanted.retain(|name| !name.starts_with("eddyline_cdc_"));
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let known = names(&request(&server, "GET", "/metrics", None).1);
         let missing: Vec<&String> = wanted.difference(&known).collect();
@@ -72,7 +73,7 @@ async fn every_metric_of_dashboards_and_alerts_exists() {
 /// `promtool` comes with the package `prometheus`.
 #[test]
 #[ignore = "nightly"]
-fn alerts_come_when_they_should() {
+fn alert_rules_pass_promtool() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("config");
     for arguments in [["check", "rules", "alerts.yml"], ["test", "rules", "alerts_test.yml"]] {
         let output = Command::new("promtool").args(arguments).current_dir(&folder).output().expect("promtool runs");
@@ -80,11 +81,11 @@ fn alerts_come_when_they_should() {
     }
 }
 
-/// A hundred jobs are no burden for who scrapes them, and what the text says can be read.
+/// A hundred jobs export a bounded number of series, in valid exposition format.
 #[tokio::test]
 async fn a_hundred_jobs_have_few_series() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let client = server.connect().await;
     run(&client, "CREATE TABLE t (k BIGINT PRIMARY KEY, v BIGINT)").await;
     let views: Vec<String> =
@@ -104,15 +105,6 @@ async fn a_hundred_jobs_have_few_series() {
     }
 }
 
-struct Prometheus(Child);
-
-impl Drop for Prometheus {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 /// With a Prometheus that scrapes the server. Install the package `prometheus`, or say where the program is in `EDDYLINE_PROMETHEUS`.
 #[tokio::test]
 #[ignore = "nightly"]
@@ -120,19 +112,9 @@ async fn every_panel_has_data() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = busy_server(&dir.path().join("data")).await;
     let client = server.connect().await;
-    let address = "127.0.0.1:19190";
-    let text = format!(
-        "global: {{ scrape_interval: 1s }}\nscrape_configs:\n  - job_name: eddyline\n    static_configs: [{{ targets: [\"{}\"] }}]\n",
-        server.http
-    );
-    let file = dir.path().join("prometheus.yml");
-    std::fs::write(&file, text).expect("writes");
-    let program = std::env::var("EDDYLINE_PROMETHEUS").unwrap_or_else(|_| "prometheus".into());
-    let mut command = Command::new(program);
-    command.arg(format!("--config.file={}", file.display())).arg(format!("--storage.tsdb.path={}", dir.path().join("tsdb").display()));
-    command.arg(format!("--web.listen-address={address}")).stdout(Stdio::null()).stderr(Stdio::null());
-    let _prometheus = Prometheus(command.spawn().expect("Prometheus starts"));
-    let deadline = Instant::now() + PATIENCE;
+    let prometheus = PrometheusServer::start(dir.path(), &server.http);
+    let address = prometheus.address.as_str();
+    let deadline = Instant::now() + TIMEOUT;
     let mut open = queries();
     for round in 0.. {
         run(&client, &format!("INSERT INTO t VALUES ({}, 1)", 1000 + round)).await;

@@ -1,6 +1,6 @@
 //! What `conformance.rs` cannot ask PostgreSQL, or cannot roll back: type DDL, STRUCT and MAP, and the time zones of views and clients.
 
-use crate::harness::{Server, refused, rows, run, tell};
+use crate::harness::{TestServer, error_text, refused, rows, run};
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
 
 /// Runs lines of `statement => rows or SQLSTATE`. A line without an arrow must succeed and return nothing.
@@ -15,7 +15,7 @@ async fn script(client: &Client, lines: &str) {
         match client.simple_query(sql).await.map(|all| all.iter().filter_map(cells).collect::<Vec<_>>().join("; ")) {
             Ok(rows) if rows == expected => {}
             Err(error) if error.code().is_some_and(|state| state.code() == expected) => {}
-            other => failures.push(format!("{line}\n  {:?}", other.map_err(|error| tell(&error)))),
+            other => failures.push(format!("{line}\n  {:?}", other.map_err(|error| error_text(&error)))),
         }
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
@@ -24,7 +24,7 @@ async fn script(client: &Client, lines: &str) {
 #[tokio::test]
 async fn enum_types_are_altered_and_dropped() {
     let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let lines = "CREATE TYPE size AS ENUM ('s', 'l')
         CREATE TYPE size AS ENUM ('s') => 42710
         CREATE TYPE parcel AS (size size, grams int)
@@ -56,7 +56,7 @@ async fn enum_types_are_altered_and_dropped() {
 #[tokio::test]
 async fn structs_and_maps_work_in_tables_and_views() {
     let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let lines = r#"CREATE TABLE t (id int PRIMARY KEY, s STRUCT<a numeric(4, 1), "B" STRUCT<c int[]>>, m MAP(varchar, int) DEFAULT MAP {'z': 0})
         CREATE MATERIALIZED VIEW v AS SELECT m, sum((s).a), max(m['a']) FROM t GROUP BY m
         INSERT INTO t VALUES (1, ROW(1.25, ROW(ARRAY[7])), MAP {'b': NULL, 'a': 1}), (2, '(2,)', '{a:1,b:NULL}'), (3, NULL, DEFAULT)
@@ -80,7 +80,7 @@ async fn structs_and_maps_work_in_tables_and_views() {
 #[tokio::test]
 async fn clients_have_their_time_zones_and_views_keep_theirs() {
     let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let url = format!("postgres://root@{}/dev?options=-c%20TimeZone%3DAsia/Tokyo", server.pg);
     let (client, connection) = tokio_postgres::connect(&url, NoTls).await.unwrap();
     tokio::spawn(connection);
@@ -108,7 +108,7 @@ async fn clients_have_their_time_zones_and_views_keep_theirs() {
 #[tokio::test]
 async fn lengths_hold_in_arrays_and_copies_and_default_may_name_a_generated_column() {
     let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let client = server.connect().await;
     run(&client, "CREATE TABLE t (a int, twice int GENERATED ALWAYS AS (a * 2) STORED, tags varchar(2)[], code char(3))").await;
     assert_eq!(refused(&client, "INSERT INTO t (tags) VALUES ('{ab,abc}')").await.0, "22001");

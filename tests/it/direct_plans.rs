@@ -1,7 +1,7 @@
 //! Direct plans give the query engine's answers, and PostgreSQL's where one is at hand: with literals and parameters, under changes and after restarts.
 
-use crate::harness::{Server, nightly, refused, rows, run};
-use crate::postgres::Postgres;
+use crate::harness::postgres::PostgresServer;
+use crate::harness::{TestServer, nightly, refused, rows, run};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tokio_postgres::Client;
@@ -79,7 +79,7 @@ fn change(random: &mut SmallRng) -> String {
     }
 }
 
-async fn sessions(server: &Server) -> (Client, Client) {
+async fn sessions(server: &TestServer) -> (Client, Client) {
     let (direct, engine) = (server.connect().await, server.connect().await);
     run(&engine, "SET eddy_disabled_rule = 'common_sub_expression_eliminate'").await;
     for (number, query) in QUERIES.iter().enumerate() {
@@ -91,9 +91,9 @@ async fn sessions(server: &Server) -> (Client, Client) {
 #[tokio::test]
 async fn direct_plans_give_the_answers_of_the_engine() {
     let dir = tempfile::tempdir().expect("a directory");
-    let mut server = Server::start(dir.path());
+    let mut server = TestServer::start(dir.path());
     run(&server.connect().await, TABLES).await;
-    let reference = Postgres::find().await;
+    let reference = PostgresServer::start_if_requested().await;
     let postgres = if let Some(reference) = &reference { Some(reference.connect("direct_plans").await) } else { None };
     if let Some(postgres) = &postgres {
         run(postgres, &TABLES.replace("MATERIALIZED ", "")).await;
@@ -103,7 +103,7 @@ async fn direct_plans_give_the_answers_of_the_engine() {
     for round in 0..if nightly() { 300 } else { 24 } {
         if round % 8 == 4 {
             server.kill_hard();
-            server = Server::start(dir.path());
+            server = TestServer::start(dir.path());
             (direct, engine) = sessions(&server).await;
         }
         let (changed, is_open) = (change(&mut random), round % 3 == 2);
@@ -143,7 +143,7 @@ async fn direct_plans_give_the_answers_of_the_engine() {
 #[tokio::test]
 async fn equal_values_are_found_in_any_spelling() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let client = server.connect().await;
     for (of, stored, asked) in [("interval", "1 day", "24 hours"), ("jsonb", "1", "1.0"), ("float8", "0", "-0"), ("numeric", "1.50", "1.5")]
     {
@@ -160,7 +160,7 @@ async fn equal_values_are_found_in_any_spelling() {
 #[tokio::test]
 async fn the_engine_takes_over_for_errors_and_large_results() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let client = server.connect().await;
     run(&client, "CREATE TABLE t (id int PRIMARY KEY, v int); INSERT INTO t SELECT n, n - 3 FROM generate_series(1, 30000) n").await;
     assert_eq!(refused(&client, "SELECT 1 / v FROM t WHERE id IN (2, 3)").await.0, "22012");

@@ -3,8 +3,8 @@
 //! They need nothing of the program under test, so `EDDYLINE_PROGRAM` may name an earlier release. Those that wait for timeouts run nightly.
 #![cfg(target_os = "linux")]
 
-use crate::cluster::{Cluster, Node, connect, free_address, insist};
-use crate::harness::{PATIENCE, Server, exit_code, program, rows, run, value};
+use crate::harness::cluster::{NodeProcess, TestCluster, connect};
+use crate::harness::{TIMEOUT, TestServer, exit_code, free_address, program, rows, run, run_with_retries, standalone, value};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -37,19 +37,19 @@ impl Disk {
     }
 
     /// A server with 200 rows in two files.
-    async fn server(&self) -> (Server, Client) {
+    async fn server(&self) -> (TestServer, Client) {
         let (library, switches) = (self.path("faults.so").display().to_string(), self.path("").display().to_string());
-        let server = Server::start_with(&self.path("data"), &[], &[("LD_PRELOAD", &library), ("FAULT_DIR", &switches)]);
+        let server = TestServer::start_with(&self.path("data"), &[], &[("LD_PRELOAD", &library), ("FAULT_DIR", &switches)]);
         let client = server.connect().await;
         run(&client, "CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t SELECT generate_series(1, 100)").await;
         run(&client, "INSERT INTO t SELECT generate_series(101, 200)").await;
         (server, client)
     }
 
-    fn node(&self, cluster: &Cluster, roles: &str, listen: &str) -> Node {
+    fn node(&self, cluster: &TestCluster, roles: &str, listen: &str) -> NodeProcess {
         let mut command = program();
         command.env("LD_PRELOAD", self.path("faults.so")).env("FAULT_DIR", self.path(""));
-        Cluster::await_ready(cluster.spawn_command(command, "faulty", roles, listen, &[]))
+        TestCluster::await_ready(cluster.spawn_command(command, "faulty", roles, listen, &[]))
     }
 }
 
@@ -80,7 +80,7 @@ async fn a_blocked_fsync_does_not_block_queries() {
     disk.set("slow", i32::MAX, "store/.tmp/");
     let read = async {
         sleep(Duration::from_secs(1)).await;
-        timeout(PATIENCE, run(&client, "SELECT 1")).await.expect("an answer while fsync blocks");
+        timeout(TIMEOUT, run(&client, "SELECT 1")).await.expect("an answer while fsync blocks");
         disk.clear("slow");
     };
     tokio::join!(futures::future::join_all(writers.iter().map(|(writer, sql)| run(writer, sql))), read);
@@ -124,7 +124,7 @@ async fn a_clock_step_during_a_compaction_deletes_nothing() {
 #[ignore = "nightly"]
 async fn a_checkpoint_that_waits_eleven_minutes_for_one_node_keeps_the_files_of_the_other() {
     let disk = Disk::new();
-    let cluster = Cluster::new(disk.0.path(), 1);
+    let cluster = TestCluster::new(disk.0.path(), 1);
     let _nodes = (cluster.start_metas(), cluster.start("healthy", "compute"), disk.node(&cluster, "compute", &free_address()));
     let frontend = cluster.start("frontend", "frontend,compactor");
     let client = connect(&frontend).await;
@@ -133,30 +133,31 @@ async fn a_checkpoint_that_waits_eleven_minutes_for_one_node_keeps_the_files_of_
     client.batch_execute("INSERT INTO t SELECT generate_series(1, 200)").await.expect_err("one node cannot write");
     sleep(Duration::from_secs(11 * 60)).await;
     disk.clear("fail");
-    insist(&client, "INSERT INTO t VALUES (201)").await;
+    run_with_retries(&client, "INSERT INTO t VALUES (201)").await;
     assert_whole(&client, "201").await;
 }
 
 #[tokio::test]
 async fn a_member_whose_log_fails_exits_and_the_cluster_continues() {
     let disk = Disk::new();
-    let cluster = Cluster::new(disk.0.path(), 3);
+    let cluster = TestCluster::new(disk.0.path(), 3);
     let mut faulty = disk.node(&cluster, "meta,frontend", &cluster.meta[0]);
-    let start =
-        |n: usize| Cluster::await_ready(cluster.spawn_command(program(), &n.to_string(), "meta,compute,frontend", &cluster.meta[n], &[]));
+    let start = |n: usize| {
+        TestCluster::await_ready(cluster.spawn_command(program(), &n.to_string(), "meta,compute,frontend", &cluster.meta[n], &[]))
+    };
     let others = [start(1), start(2)];
     let client = connect(&others[0]).await;
     // This succeeds once the node has a vote.
     for node in [2, 3, 1] {
-        insist(&client, &format!("ALTER SYSTEM PROMOTE NODE {node}")).await;
+        run_with_retries(&client, &format!("ALTER SYSTEM PROMOTE NODE {node}")).await;
     }
-    insist(&client, "CREATE TABLE IF NOT EXISTS t (id int PRIMARY KEY)").await;
+    run_with_retries(&client, "CREATE TABLE IF NOT EXISTS t (id int PRIMARY KEY)").await;
     disk.set("fail-once", libc::ENOSPC, "raft.redb");
-    insist(&client, "INSERT INTO t VALUES (1)").await;
+    run_with_retries(&client, "INSERT INTO t VALUES (1)").await;
     assert_eq!(exit_code(&mut faulty.child).await, Some(1));
     let restarted = disk.node(&cluster, "meta,frontend", &cluster.meta[0]);
     let client = connect(&restarted).await;
-    insist(&client, "INSERT INTO t VALUES (2)").await;
+    run_with_retries(&client, "INSERT INTO t VALUES (2)").await;
     assert_whole(&client, "2").await;
 }
 
@@ -167,7 +168,7 @@ async fn a_frozen_server_that_was_replaced_deletes_nothing_and_exits() {
     run(&client, "ALTER SYSTEM BACKUP").await;
     old.signal("-STOP");
     let store = disk.path("data/store").display().to_string();
-    let new = Server::start_with(&disk.path("new"), &["--store-url", &store, "--restore", "latest"], &[]);
+    let new = TestServer::start_with(&disk.path("new"), &["--store-url", &store, "--restore", "latest"], &[]);
     let client = new.connect().await;
     run(&client, "INSERT INTO t VALUES (201)").await;
     old.signal("-CONT");
@@ -181,11 +182,9 @@ async fn an_old_copy_of_a_data_directory_is_refused_however_often_it_starts() {
     let disk = Disk::new();
     disk.server().await.0.kill_hard();
     crate::upgrade::copy(&disk.path("data/meta"), &disk.path("copy/meta"));
-    Server::start(&disk.path("data")).kill_hard();
+    TestServer::start(&disk.path("data")).kill_hard();
     for attempt in 0..4 {
-        let mut command = program();
-        command.args(["--pg-listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0", "--store-url"]).arg(disk.path("data/store"));
-        let mut child = command.arg("--data-dir").arg(disk.path("copy")).spawn().expect("the binary starts");
+        let mut child = standalone(&disk.path("copy")).arg("--store-url").arg(disk.path("data/store")).spawn().expect("the binary starts");
         let exit = exit_code(&mut child).await;
         let _ = (child.kill(), child.wait());
         assert_eq!(exit, Some(2), "attempt {attempt}");

@@ -1,7 +1,7 @@
 //! Acknowledged means durable and visible: writers and readers while the process is killed again and again.
 
-use crate::bucket::Bucket;
-use crate::harness::{Server, nightly, rows, run, value};
+use crate::harness::bucket::FaultyBucket;
+use crate::harness::{TestServer, nightly, rows, run, value};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
@@ -10,15 +10,15 @@ use tokio_postgres::Client;
 
 const WRITERS: i64 = 4;
 
-/// What the writers were promised: acknowledged ids with their values, and ids whose fate is open (the connection broke before the answer).
+/// Acknowledged IDs with their values, and IDs in doubt because the connection broke before the response.
 #[derive(Default)]
-struct Promises {
+struct AcknowledgedWrites {
     kept: BTreeMap<i64, i64>,
     open: BTreeMap<i64, i64>,
 }
 
-async fn writer(client: Client, writer: i64, next: Arc<AtomicI64>, stop: Arc<AtomicBool>) -> Promises {
-    let mut promises = Promises::default();
+async fn writer(client: Client, writer: i64, next: Arc<AtomicI64>, stop: Arc<AtomicBool>) -> AcknowledgedWrites {
+    let mut promises = AcknowledgedWrites::default();
     while !stop.load(Ordering::Relaxed) {
         let id = next.fetch_add(1, Ordering::Relaxed) * WRITERS + writer;
         let amount = id % 97;
@@ -40,7 +40,7 @@ async fn writer(client: Client, writer: i64, next: Arc<AtomicI64>, stop: Arc<Ato
     promises
 }
 
-async fn verify(client: &Client, promises: &mut Promises) {
+async fn verify(client: &Client, promises: &mut AcknowledgedWrites) {
     let table: BTreeMap<i64, i64> = rows(client, "SELECT id, amount FROM orders")
         .await
         .iter()
@@ -50,7 +50,7 @@ async fn verify(client: &Client, promises: &mut Promises) {
     for (id, amount) in &promises.kept {
         assert_eq!(table.get(id), Some(amount), "acknowledged row {id} is lost");
     }
-    // What was open is now decided: it is there or it is not, for good.
+    // After recovery, the outcome of an in-doubt write is final.
     for (id, amount) in std::mem::take(&mut promises.open) {
         if table.get(&id) == Some(&amount) {
             promises.kept.insert(id, amount);
@@ -71,11 +71,11 @@ async fn nothing_acknowledged_is_lost_by_kills() {
     survive(if nightly() { 50 } else { 8 }, &[]).await;
 }
 
-/// The same with its rows in a bucket, of whose requests one in twenty fails.
+/// The store is a bucket that fails one request in twenty.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "nightly"]
 async fn nothing_acknowledged_is_lost_by_kills_and_a_failing_bucket() {
-    let bucket = Bucket::start(20).await;
+    let bucket = FaultyBucket::start(20).await;
     survive(50, &["--store-url", &bucket.url("kills"), "--disk-cache", "300MiB"]).await;
     println!("{} requests were made to fail", bucket.failed());
     assert!(bucket.failed() > 20, "only {} requests failed", bucket.failed());
@@ -84,7 +84,7 @@ async fn nothing_acknowledged_is_lost_by_kills_and_a_failing_bucket() {
 /// Writers, readers and kills.
 async fn survive(kills: u64, flags: &[&str]) {
     let dir = tempfile::tempdir().expect("a directory");
-    let start = || Server::start_with(dir.path(), flags, &[]);
+    let start = || TestServer::start_with(dir.path(), flags, &[]);
     let mut server = start();
     let client = server.connect().await;
     run(&client, "CREATE TABLE orders (id BIGINT PRIMARY KEY, customer INT, amount BIGINT)").await;
@@ -94,7 +94,7 @@ async fn survive(kills: u64, flags: &[&str]) {
     )
     .await;
     let next = Arc::new(AtomicI64::new(0));
-    let mut promises = Promises::default();
+    let mut promises = AcknowledgedWrites::default();
     for round in 0..kills {
         let stop = Arc::new(AtomicBool::new(false));
         let mut tasks = Vec::new();

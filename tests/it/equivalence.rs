@@ -1,47 +1,51 @@
-//! Incremental = batch, through the whole engine: random tables, changes, views and moments of creation, some of them while changes are
-//! written; after every change each view must equal its query, run by the batch engine on the same snapshot. Now and then the server is
-//! killed and started again. Half of the seeds run with a parallelism that does not divide the vnodes, and pages of three rows, so that
-//! backfills span barriers. Where a PostgreSQL is at hand (`postgres.rs`) it gets the same statements and must give the same rows. A failure prints its seed: `EDDYLINE_SEED=n` repeats it alone and prints its statements (`n..m`: without).
+//! Random materialized views must equal their queries after every change, in the batch engine and in PostgreSQL.
+//!
+//! Some views are created during writes, and the server is killed at random. Half of the seeds use a parallelism that does not divide
+//! the vnodes, and backfill pages of three rows, so that backfills span barriers.
+//!
+//! A failure prints its seed. `EDDYLINE_SEED=n` repeats it and prints its statements; `n..m` runs a range.
 
+mod expressions;
 mod generator;
 mod ordered;
 mod recursive;
 mod subqueries;
 mod typed;
 
-use crate::harness::{Server, nightly, rows, tell};
-use crate::postgres::Postgres;
-use generator::{Generator, View};
+use crate::harness::postgres::PostgresServer;
+use crate::harness::{TestServer, error_text, nightly, rows};
+use generator::{RandomView, ViewGenerator};
 use tokio_postgres::Client;
 
 /// Views (cases) that a quick run checks.
 const QUICK_CASES: usize = 480;
+const QUICK_POSTGRES_CASES: usize = 160;
+const NIGHTLY_CASES: usize = 12_000;
 const VIEWS_PER_SEED: usize = 8;
 const STEPS_PER_SEED: usize = 10;
 /// How often a step ends with a crash.
 const RESTART_PERCENT: u32 = 2;
 
-/// A server of its own directory, that can be killed.
-struct Place {
+struct RestartableServer {
     dir: tempfile::TempDir,
     flags: &'static [&'static str],
     /// The server and two clients.
-    running: Option<(Server, Client, Client)>,
+    running: Option<(TestServer, Client, Client)>,
 }
 
-impl Place {
+impl RestartableServer {
     fn new(flags: &'static [&'static str]) -> Self {
         // The property is about results, not about disks: memory-backed files make fsync cheap.
         let fast = std::path::Path::new("/dev/shm");
         let dir = if fast.is_dir() { tempfile::tempdir_in(fast) } else { tempfile::tempdir() }.expect("a directory");
-        Place { dir, flags, running: None }
+        RestartableServer { dir, flags, running: None }
     }
 
     async fn restart(&mut self) {
         if let Some((server, ..)) = self.running.take() {
             server.kill_hard();
         }
-        let server = Server::start_with(self.dir.path(), self.flags, &[]);
+        let server = TestServer::start_with(self.dir.path(), self.flags, &[]);
         let (first, second) = (server.connect().await, server.connect().await);
         self.running = Some((server, first, second));
     }
@@ -52,24 +56,24 @@ impl Place {
     }
 }
 
-/// Runs one seed; gives how many comparisons were made, or what went wrong.
-async fn one_seed(place: &mut Place, stranger: Option<&Client>, seed: u64, trace: bool) -> Result<usize, String> {
-    let mut generator = Generator::new(seed);
+/// Returns the number of comparisons, or the first difference.
+async fn one_seed(instance: &mut RestartableServer, reference: Option<&Client>, seed: u64, trace: bool) -> Result<usize, String> {
+    let mut generator = ViewGenerator::new(seed);
     let execute = async |client: &Client, sql: &str| {
         if trace {
             println!("{sql};");
         }
-        client.batch_execute(sql).await.map_err(|e| format!("seed {seed}: {sql}\n{}", tell(&e)))
+        client.batch_execute(sql).await.map_err(|e| format!("seed {seed}: {sql}\n{}", error_text(&e)))
     };
-    let also = async |sql: &str| match stranger {
-        Some(client) => client.batch_execute(sql).await.map_err(|e| format!("seed {seed}: PostgreSQL refuses {sql}\n{}", tell(&e))),
+    let also = async |sql: &str| match reference {
+        Some(client) => client.batch_execute(sql).await.map_err(|e| format!("seed {seed}: PostgreSQL refuses {sql}\n{}", error_text(&e))),
         None => Ok(()),
     };
     for sql in generator.tables() {
-        execute(place.clients().0, &sql).await?;
+        execute(instance.clients().0, &sql).await?;
         also(&sql).await?;
     }
-    let mut views: Vec<View> = Vec::new();
+    let mut views: Vec<RandomView> = Vec::new();
     let mut compared = 0;
     let mut step = 0;
     while step < STEPS_PER_SEED || views.len() < VIEWS_PER_SEED {
@@ -79,7 +83,7 @@ async fn one_seed(place: &mut Place, stranger: Option<&Client>, seed: u64, trace
             let view = generator.view(&views);
             let create = format!("CREATE MATERIALIZED VIEW {} AS {}", view.name, view.query);
             let meanwhile = if generator.chance(50) { generator.changes() } else { Vec::new() };
-            let (first, second) = place.clients();
+            let (first, second) = instance.clients();
             let change = async {
                 for change in &meanwhile {
                     execute(second, &change.sql).await?;
@@ -94,16 +98,16 @@ async fn one_seed(place: &mut Place, stranger: Option<&Client>, seed: u64, trace
             views.push(view);
         }
         for change in generator.changes() {
-            execute(place.clients().0, &change.sql).await?;
+            execute(instance.clients().0, &change.sql).await?;
             also(&change.postgres.join("; ")).await?;
         }
         if generator.chance(RESTART_PERCENT) {
             if trace {
                 println!("-- kill -9");
             }
-            place.restart().await;
+            instance.restart().await;
         }
-        let client = place.clients().0;
+        let client = instance.clients().0;
         for view in &views {
             let sorted = async |sql: &str| {
                 let mut all = rows(client, sql).await;
@@ -113,7 +117,7 @@ async fn one_seed(place: &mut Place, stranger: Option<&Client>, seed: u64, trace
             let incremental = sorted(&format!("SELECT * FROM {}", view.name)).await;
             let batch = sorted(&view.query).await;
             // Sums of doubles may differ in their last digits.
-            if incremental != batch && digits_alike(incremental.clone()) != digits_alike(batch.clone()) {
+            if incremental != batch && normalize_numbers(incremental.clone()) != normalize_numbers(batch.clone()) {
                 let missing: Vec<_> = batch.iter().filter(|r| !incremental.contains(r)).take(5).collect();
                 let extra: Vec<_> = incremental.iter().filter(|r| !batch.contains(r)).take(5).collect();
                 return Err(format!(
@@ -124,9 +128,9 @@ async fn one_seed(place: &mut Place, stranger: Option<&Client>, seed: u64, trace
                     batch.len()
                 ));
             }
-            if let Some(stranger) = stranger {
-                let theirs = digits_alike(rows(stranger, &view.query).await);
-                let ours = digits_alike(batch);
+            if let Some(reference) = reference {
+                let theirs = normalize_numbers(rows(reference, &view.query).await);
+                let ours = normalize_numbers(batch);
                 if ours != theirs {
                     let missing: Vec<_> = theirs.iter().filter(|r| !ours.contains(r)).take(5).collect();
                     let extra: Vec<_> = ours.iter().filter(|r| !theirs.contains(r)).take(5).collect();
@@ -142,13 +146,13 @@ async fn one_seed(place: &mut Place, stranger: Option<&Client>, seed: u64, trace
             compared += 1;
         }
     }
-    let (client, second) = place.clients();
+    let (client, second) = instance.clients();
     // A sort above the query gives the order that it gives above the stored rows.
     for view in &views {
         let Some((shown, keys)) = generator.sort_keys(view) else { continue };
         let sql = format!("SELECT {shown} FROM ({}) q ORDER BY {keys}", view.query);
         let computed = rows(client, &sql).await;
-        let expected = rows(stranger.unwrap_or(client), &format!("SELECT {shown} FROM {} ORDER BY {keys}", view.name)).await;
+        let expected = rows(reference.unwrap_or(client), &format!("SELECT {shown} FROM {} ORDER BY {keys}", view.name)).await;
         if computed != expected {
             return Err(format!("seed {seed}: {sql}\ngives {computed:?}\nnot {expected:?}"));
         }
@@ -156,24 +160,24 @@ async fn one_seed(place: &mut Place, stranger: Option<&Client>, seed: u64, trace
     // Rules that only make a query faster change nothing.
     execute(second, "SET eddy_optimizer = off").await?;
     for view in &views {
-        let (fast, plain) = (digits_alike(rows(client, &view.query).await), digits_alike(rows(second, &view.query).await));
+        let (fast, plain) = (normalize_numbers(rows(client, &view.query).await), normalize_numbers(rows(second, &view.query).await));
         if fast != plain {
             return Err(format!("seed {seed}: {}\noptimised {fast:?}\nplain {plain:?}", view.query));
         }
     }
     execute(second, "RESET eddy_optimizer").await?;
     for name in views.iter().rev().map(|v| &v.name) {
-        execute(place.clients().0, &format!("DROP MATERIALIZED VIEW {name}")).await?;
+        execute(instance.clients().0, &format!("DROP MATERIALIZED VIEW {name}")).await?;
     }
     for sql in generator.drops() {
-        execute(place.clients().0, &sql).await?;
+        execute(instance.clients().0, &sql).await?;
         also(&format!("{sql} CASCADE")).await?;
     }
     Ok(compared)
 }
 
-/// Sorted, with 14 digits of every number with a point: how many more are shown differs. We have no negative zero.
-fn digits_alike(mut rows: Vec<Vec<String>>) -> Vec<Vec<String>> {
+/// Sorts the rows, rounds fractions to 14 digits and drops the sign of zero: the engines differ in those.
+fn normalize_numbers(mut rows: Vec<Vec<String>>) -> Vec<Vec<String>> {
     for cell in rows.iter_mut().flatten().filter(|c| c.contains('.') || *c == "-0") {
         if let Ok(number) = cell.parse::<f64>() {
             *cell = if number.fract() == 0.0 { format!("{}", number + 0.0) } else { format!("{number:.13e}") };
@@ -185,15 +189,22 @@ fn digits_alike(mut rows: Vec<Vec<String>>) -> Vec<Vec<String>> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn views_equal_their_batch_answers() {
-    let mut places = [Place::new(&[]), Place::new(&["--parallelism", "3", "--backfill-rows", "3"])];
-    for place in &mut places {
-        place.restart().await;
+    check_views(QUICK_CASES, None).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
+async fn random_views_equal_those_of_postgres() {
+    let postgres = PostgresServer::start().await;
+    let reference = postgres.connect("equivalence").await;
+    check_views(if nightly() { NIGHTLY_CASES } else { QUICK_POSTGRES_CASES }, Some(&reference)).await;
+}
+
+async fn check_views(count: usize, reference: Option<&Client>) {
+    let mut instances = [RestartableServer::new(&[]), RestartableServer::new(&["--parallelism", "3", "--backfill-rows", "3"])];
+    for instance in &mut instances {
+        instance.restart().await;
     }
-    let postgres = Postgres::find().await;
-    let stranger = match &postgres {
-        Some(postgres) => Some(postgres.connect("equivalence").await),
-        None => None,
-    };
     let wanted = std::env::var("EDDYLINE_SEED").ok();
     let number = |text: &str| text.parse::<u64>().unwrap_or_else(|_| panic!("EDDYLINE_SEED is a number or two (3..7), not {text}"));
     let seeds = match &wanted {
@@ -201,18 +212,18 @@ async fn views_equal_their_batch_answers() {
             Some((first, end)) => number(first)..number(end),
             None => number(text)..number(text) + 1,
         },
-        None => 0..(QUICK_CASES / VIEWS_PER_SEED) as u64 * if nightly() { 25 } else { 1 },
+        None => 0..(count / VIEWS_PER_SEED) as u64,
     };
     let trace = seeds.end - seeds.start == 1;
     let mut cases = 0;
     let mut compared = 0;
     let mut failures = Vec::new();
     for seed in seeds {
-        match one_seed(&mut places[seed as usize % 2], stranger.as_ref(), seed, trace).await {
+        match one_seed(&mut instances[seed as usize % 2], reference, seed, trace).await {
             Ok(n) => compared += n,
             Err(failure) => {
                 failures.push(failure);
-                // The next seed starts with clean tables on a new server only if this one's can be dropped.
+                // The failed seed's tables still exist, so later seeds would not start clean.
                 break;
             }
         }
@@ -220,5 +231,5 @@ async fn views_equal_their_batch_answers() {
     }
     println!("{cases} views, {compared} comparisons");
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
-    assert!(wanted.is_some() || cases >= QUICK_CASES);
+    assert!(wanted.is_some() || cases >= count);
 }

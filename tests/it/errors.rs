@@ -1,11 +1,11 @@
-//! What wrong statements get: SQLSTATE and message as Postgres would give them.
+//! Invalid statements get PostgreSQL's SQLSTATE and message.
 
-use crate::harness::{Server, refused, run};
+use crate::harness::{TestServer, refused, run};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn wrong_statements_are_named() {
+async fn invalid_statements_get_their_sqlstate() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let client = server.connect().await;
     run(
         &client,

@@ -1,17 +1,18 @@
 //! The examples, as their README says.
 
-use crate::broker::{Broker, program, python};
-use crate::harness::Server;
+use crate::harness::TestServer;
+use crate::harness::broker::KafkaBroker;
+use crate::harness::installs::python;
 use std::path::Path;
 use std::process::Command;
 
 #[test]
 fn features_go_from_kafka_to_python() {
     let packages = ["asyncpg==0.32.0", "confluent-kafka==2.16.2", "pandas==3.1.2", "psycopg[binary]==3.3.10", "sqlalchemy==2.1.10"];
-    let (program, python) = (program(), python("feature-store", &packages));
-    let broker = Broker::start(&program);
+    let python = python("feature-store", &packages);
+    let broker = KafkaBroker::start();
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/feature_store/features.py");
     let output = Command::new(python.join("bin/python"))
         .arg(script)

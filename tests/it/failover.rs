@@ -1,7 +1,7 @@
-//! Nodes that are killed or upgraded under load.
+//! Nodes that are killed or restarted under load.
 
-use crate::cluster::{Cluster, Node, connect, free_address, insist};
-use crate::harness::{nightly, program, rows, run, value};
+use crate::harness::cluster::{NodeProcess, TestCluster, connect};
+use crate::harness::{free_address, nightly, program, rows, run, run_with_retries, value};
 use rand::RngExt;
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -30,7 +30,7 @@ impl Load {
 
     async fn timed(&self, client: &Client, sql: &str) {
         let start = Instant::now();
-        insist(client, sql).await;
+        run_with_retries(client, sql).await;
         self.longest_write.set(self.longest_write.get().max(start.elapsed()));
     }
 
@@ -48,15 +48,15 @@ impl Load {
     }
 }
 
-async fn ready(child: std::process::Child) -> Node {
-    tokio::task::spawn_blocking(move || Cluster::await_ready(child)).await.expect("the node starts")
+async fn ready(child: std::process::Child) -> NodeProcess {
+    tokio::task::spawn_blocking(move || TestCluster::await_ready(child)).await.expect("the node starts")
 }
 
 /// Prints the longest write after each kill.
 #[tokio::test]
 async fn no_row_is_lost_when_compute_nodes_are_killed() {
     let dir = tempfile::tempdir().expect("a directory");
-    let cluster = Cluster::new(dir.path(), 3);
+    let cluster = TestCluster::new(dir.path(), 3);
     let _others = (cluster.start_metas(), cluster.start("compactor", "compactor"));
     let addresses = [(); 3].map(|()| free_address());
     let start = |n: usize| ready(cluster.spawn_command(program(), &format!("compute-{n}"), "compute", &addresses[n], &[]));
@@ -90,49 +90,41 @@ async fn no_row_is_lost_when_compute_nodes_are_killed() {
     println!("{} rows; write pauses in ms: {pauses:?}", load.rows.get());
 }
 
-/// `EDDYLINE_PREVIOUS` names the program of the previous release. Without it this is a rolling restart.
 #[tokio::test]
-async fn nodes_are_upgraded_one_after_the_other() {
-    let previous = || {
-        std::env::var_os("EDDYLINE_PREVIOUS").map_or_else(program, |path| {
-            let mut command = std::process::Command::new(path);
-            command.env_clear();
-            command
-        })
-    };
+async fn a_rolling_restart_loses_no_row() {
     let orders = [[0, 1, 2, 3, 4], [4, 2, 3, 1, 0]];
     for order in orders.into_iter().take(if nightly() { 2 } else { 1 }) {
         let dir = tempfile::tempdir().expect("a directory");
-        let cluster = Cluster::new(dir.path(), 3);
+        let cluster = TestCluster::new(dir.path(), 3);
         let roles = ["meta", "meta", "meta", "compute,compactor", "compute,compactor", "frontend"];
         let addresses = [cluster.meta.clone(), (0..3).map(|_| free_address()).collect()].concat();
-        let start = |command, n: usize| ready(cluster.spawn_command(command, &n.to_string(), roles[n], &addresses[n], &[]));
-        let mut nodes = futures::future::join_all((0..6).map(|n| start(previous(), n))).await;
+        let start = |n: usize| ready(cluster.spawn_command(program(), &n.to_string(), roles[n], &addresses[n], &[]));
+        let mut nodes = futures::future::join_all((0..6).map(start)).await;
         let (client, load) = (connect(&nodes[5]).await, Load::default());
         run(&client, SCHEMA).await;
-        let mut upgrade = async |n: usize| {
+        let mut restart = async |n: usize| {
             nodes[n].child.kill().and_then(|()| nodes[n].child.wait()).expect("killed");
-            nodes[n] = start(program(), n).await;
+            nodes[n] = start(n).await;
         };
-        let upgrades = async {
+        let restarts = async {
             for n in order {
-                upgrade(n).await;
+                restart(n).await;
                 load.progress().await;
-                insist(&client, &format!("CREATE MATERIALIZED VIEW IF NOT EXISTS v{n} AS SELECT max(id) FROM t")).await;
+                run_with_retries(&client, &format!("CREATE MATERIALIZED VIEW IF NOT EXISTS v{n} AS SELECT max(id) FROM t")).await;
             }
             load.is_over.set(true);
         };
-        tokio::join!(load.write(&client), upgrades);
+        tokio::join!(load.write(&client), restarts);
         load.check(&client).await;
-        upgrade(5).await;
+        restart(5).await;
         let client = connect(&nodes[5]).await;
-        insist(&client, "INSERT INTO t VALUES (0, 0)").await;
+        run_with_retries(&client, "INSERT INTO t VALUES (0, 0)").await;
         load.check(&client).await;
         sleep(Duration::from_secs(2)).await;
         run(&client, "ALTER SYSTEM BACKUP").await;
         let objects = eddyline_objects::Objects::open(&dir.path().join("store").display().to_string()).expect("the store");
         let state = eddyline_store::backup::read(&objects, "latest").await.expect("the backup").state;
         let state: eddyline_raft_meta::state::MetaState = eddyline_protocol::codec::decode(&state).expect("the meta state");
-        assert_eq!(state.codec, eddyline_protocol::codec::VERSION, "the new codec version is enabled");
+        assert_eq!(state.codec, eddyline_protocol::codec::VERSION, "the current codec version is enabled");
     }
 }

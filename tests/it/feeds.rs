@@ -1,7 +1,7 @@
-//! Change feeds: whoever applies the changes that he is told has the rows of the view, whatever happened on the way.
+//! Change feeds: applying the events reproduces the view, across disconnects and restarts.
 
-use crate::harness::{PATIENCE, Server, refused, rows, run, until, value};
-use crate::rest::request;
+use crate::harness::http::request;
+use crate::harness::{TIMEOUT, TestServer, refused, rows, run, until, value};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
@@ -10,28 +10,27 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
-/// Somebody who follows over HTTP.
-pub(crate) struct Follower {
+pub(crate) struct SseClient {
     socket: BufReader<TcpStream>,
     text: Vec<u8>,
-    /// The newest id, to go on behind it.
+    /// The ID to resume after.
     pub(crate) last: String,
 }
 
-/// An event as it was sent: its text takes no time to be parsed where nobody looks.
-pub(crate) struct Event {
+/// The payload is parsed only on demand.
+pub(crate) struct SseEvent {
     pub(crate) name: String,
     pub(crate) data: String,
 }
 
-impl Event {
+impl SseEvent {
     fn json(&self) -> Value {
         serde_json::from_str(&self.data).unwrap_or_else(|e| panic!("{e}: {}", self.data))
     }
 }
 
-impl Follower {
-    pub(crate) async fn start(http: &str, path: &str, last: &str) -> Follower {
+impl SseClient {
+    pub(crate) async fn start(http: &str, path: &str, last: &str) -> SseClient {
         let mut socket = BufReader::new(TcpStream::connect(http).await.expect("connects"));
         let id = if last.is_empty() { String::new() } else { format!("Last-Event-ID: {last}\r\n") };
         let request = format!("GET {path} HTTP/1.1\r\nHost: {http}\r\nAccept: text/event-stream\r\nAccept-Encoding: gzip\r\n{id}\r\n");
@@ -42,11 +41,11 @@ impl Follower {
         }
         let head = String::from_utf8(head).expect("text");
         assert!(head.starts_with("HTTP/1.1 200") && head.contains("text/event-stream"), "{head}");
-        Follower { socket, text: vec![], last: last.to_owned() }
+        SseClient { socket, text: vec![], last: last.to_owned() }
     }
 
     /// The next event; `None`: the server has ended the feed.
-    pub(crate) async fn next(&mut self) -> Option<Event> {
+    pub(crate) async fn next(&mut self) -> Option<SseEvent> {
         loop {
             if let Some(end) = self.text.windows(2).position(|w| w == b"\n\n") {
                 let event: Vec<u8> = self.text.drain(..end + 2).collect();
@@ -55,7 +54,7 @@ impl Follower {
                 if let Some(id) = field("id: ") {
                     self.last = id;
                 }
-                return Some(Event { name: field("event: ")?, data: field("data: ")? });
+                return Some(SseEvent { name: field("event: ")?, data: field("data: ")? });
             }
             let mut size = String::new();
             while !size.ends_with("\r\n") {
@@ -72,7 +71,7 @@ impl Follower {
     }
 }
 
-/// Rows as the events have made them, with how often each is there.
+/// The multiset of rows that the events have produced.
 #[derive(Default)]
 struct Copy {
     rows: BTreeMap<String, i64>,
@@ -87,7 +86,7 @@ impl Copy {
         self.rows.retain(|_, n| *n != 0);
     }
 
-    fn apply(&mut self, event: &Event, last: &str) {
+    fn apply(&mut self, event: &SseEvent, last: &str) {
         let data = event.json();
         assert_eq!(data["event"], json!(event.name));
         match event.name.as_str() {
@@ -117,7 +116,7 @@ impl Copy {
     }
 
     /// Reads on until the copy has the rows of the relation, which does not change any more.
-    async fn becomes(&mut self, follower: &mut Follower, server: &Server, name: &str) {
+    async fn becomes(&mut self, follower: &mut SseClient, server: &TestServer, name: &str) {
         let wanted = shown(server, name);
         let reach = async {
             while self.rows != wanted {
@@ -125,13 +124,13 @@ impl Copy {
                 self.apply(&event, &follower.last);
             }
         };
-        if tokio::time::timeout(PATIENCE, reach).await.is_err() {
+        if tokio::time::timeout(TIMEOUT, reach).await.is_err() {
             panic!("{name} is {wanted:?}, and its copy {:?}", self.rows);
         }
     }
 }
 
-fn shown(server: &Server, name: &str) -> BTreeMap<String, i64> {
+fn shown(server: &TestServer, name: &str) -> BTreeMap<String, i64> {
     let (status, body) = request(server, "GET", &format!("/v1/views/{name}/rows?shape=objects&limit=100000"), None);
     assert_eq!(status, 200, "{body}");
     let mut rows = BTreeMap::new();
@@ -141,12 +140,12 @@ fn shown(server: &Server, name: &str) -> BTreeMap<String, i64> {
 }
 
 #[tokio::test]
-async fn who_follows_has_the_rows_of_the_view() {
+async fn applying_a_feed_reproduces_its_view() {
     let seed: u64 = std::env::var("EDDYLINE_SEED").ok().and_then(|s| s.parse().ok()).unwrap_or(7);
     println!("EDDYLINE_SEED={seed}");
     let mut random = SmallRng::seed_from_u64(seed);
     let dir = tempfile::tempdir().expect("a directory");
-    let mut server = Server::start(dir.path());
+    let mut server = TestServer::start(dir.path());
     let client = server.connect().await;
     run(&client, "CREATE TABLE t (k INT PRIMARY KEY, g INT, s TEXT); INSERT INTO t SELECT i, i % 5, 'a' FROM generate_series(1, 20) i")
         .await;
@@ -157,7 +156,7 @@ async fn who_follows_has_the_rows_of_the_view() {
     let path = |name: &str| format!("/v1/views/{name}/changes");
     let mut followers = vec![];
     for name in names {
-        followers.push((name, Follower::start(&server.http, &path(name), "").await, Copy::default()));
+        followers.push((name, SseClient::start(&server.http, &path(name), "").await, Copy::default()));
     }
     let mut client = client;
     for round in 0..12 {
@@ -176,15 +175,15 @@ async fn who_follows_has_the_rows_of_the_view() {
                 // Nobody reads for a while.
                 0 => {}
                 1 => copy.becomes(follower, &server, name).await,
-                _ => *follower = Follower::start(&server.http, &path(name), &follower.last.clone()).await,
+                _ => *follower = SseClient::start(&server.http, &path(name), &follower.last.clone()).await,
             }
         }
         if round % 5 == 4 {
             server.kill_hard();
-            server = Server::start(dir.path());
+            server = TestServer::start(dir.path());
             client = server.connect().await;
             for (name, follower, _) in &mut followers {
-                *follower = Follower::start(&server.http, &path(name), &follower.last.clone()).await;
+                *follower = SseClient::start(&server.http, &path(name), &follower.last.clone()).await;
             }
         }
     }
@@ -195,9 +194,9 @@ async fn who_follows_has_the_rows_of_the_view() {
 }
 
 #[tokio::test]
-async fn feeds_say_why_they_end_or_do_not_begin() {
+async fn refused_and_closed_feeds_report_the_reason() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let client = server.connect().await;
     run(&client, "CREATE TABLE t (k INT PRIMARY KEY); CREATE VIEW plain AS SELECT * FROM t").await;
     for (path, status, said) in [
@@ -211,8 +210,8 @@ async fn feeds_say_why_they_end_or_do_not_begin() {
         let (got, body) = request(&server, "GET", path, None);
         assert!(got == status && body.contains(said), "{path}: {got} {body}");
     }
-    // Who comes from a place that is forgotten begins again.
-    let mut follower = Follower::start(&server.http, "/v1/tables/t/changes", "1").await;
+    // A client whose position has expired starts over.
+    let mut follower = SseClient::start(&server.http, "/v1/tables/t/changes", "1").await;
     assert_eq!(follower.next().await.expect("an event").name, "reset");
     assert_eq!(follower.next().await.expect("an event").name, "progress");
     run(&client, "DROP TABLE t CASCADE").await;
@@ -222,9 +221,9 @@ async fn feeds_say_why_they_end_or_do_not_begin() {
 }
 
 #[tokio::test]
-async fn cursors_over_changes_go_on_where_they_were() {
+async fn subscription_cursors_resume_at_their_position() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let client = server.connect().await;
     run(&client, "CREATE TABLE t (k INT PRIMARY KEY, v TEXT); INSERT INTO t VALUES (1, 'a')").await;
     run(&client, "CREATE SUBSCRIPTION s FROM t WITH (retention = '1 hour')").await;
@@ -235,12 +234,12 @@ async fn cursors_over_changes_go_on_where_they_were() {
     let fetched = rows(&client, "FETCH ALL FROM c").await;
     let told: Vec<String> = fetched.iter().map(|row| row[..3].join(" ")).collect();
     assert_eq!(told, ["1 a UpdateDelete", "1 c UpdateInsert"], "the statements were one commit");
-    // What was fetched is done with when more is asked for.
+    // A FETCH acknowledges the previous one.
     assert!(rows(&client, "FETCH 1 FROM c").await.is_empty());
     run(&client, "INSERT INTO t VALUES (3, 'd'), (4, 'e')").await;
     assert_eq!(rows(&client, "FETCH NEXT FROM c").await.len(), 1);
     server.kill_hard();
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let client = server.connect().await;
     run(&client, "DECLARE c SUBSCRIPTION CURSOR FOR s SINCE last").await;
     assert_eq!(rows(&client, "FETCH 100 FROM c").await.len(), 2, "half a commit was not done with");
@@ -265,7 +264,7 @@ async fn cursors_over_changes_go_on_where_they_were() {
 #[tokio::test]
 async fn subscribe_gives_rows_as_they_are_committed() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let (client, reader) = (server.connect().await, server.connect().await);
     run(&client, "CREATE TABLE t (k INT PRIMARY KEY); INSERT INTO t VALUES (1)").await;
     let copied = tokio::spawn(async move {
@@ -279,7 +278,7 @@ async fn subscribe_gives_rows_as_they_are_committed() {
     });
     tokio::time::sleep(Duration::from_millis(300)).await;
     run(&client, "INSERT INTO t VALUES (2)").await;
-    let text = tokio::time::timeout(PATIENCE, copied).await.expect("in time").expect("read");
+    let text = tokio::time::timeout(TIMEOUT, copied).await.expect("in time").expect("read");
     let mut told: Vec<&str> = text.lines().filter_map(|line| line.split_once('\t')).map(|(_, rest)| rest).collect();
     // If the reader was late, both were there when it began, in any order.
     told.sort_unstable();
@@ -287,14 +286,14 @@ async fn subscribe_gives_rows_as_they_are_committed() {
     let epoch = value(&client, "SELECT max(durable_epoch) FROM eddy_catalog.freshness").await;
     let until_now = rows(&client, &format!("SUBSCRIBE t UP TO {epoch}")).await;
     assert_eq!(until_now.len(), 2, "it ends by itself");
-    // The connection that was dropped does not follow any more.
+    // The dropped connection is unsubscribed.
     until(&client, "SELECT count(*) FROM eddy_catalog.sessions WHERE state = 'active'", |rows| rows[0][0] == "1").await;
 }
 
 #[tokio::test]
 async fn a_websocket_gets_the_same_events() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let client = server.connect().await;
     run(&client, "CREATE TABLE t (k INT PRIMARY KEY); INSERT INTO t VALUES (1)").await;
     let shake = async |origin: &str| {

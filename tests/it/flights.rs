@@ -1,6 +1,6 @@
 //! Real input: all flights out of New York in 2013, in three formats, against results that another engine computed.
 
-use crate::harness::{Server, nightly, rows, run, shared};
+use crate::harness::{TestServer, nightly, rows, run, shared};
 use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -88,7 +88,7 @@ async fn views(client: &Client, data: &Path) {
 async fn january_from_ndjson() {
     let data = shared("data/flights");
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let client = server.connect().await;
     let json = "FORMAT PLAIN ENCODE JSON";
     source(&client, "SOURCE", "flights", FLIGHTS, &data.join("ndjson/flights-*.ndjson"), json).await;
@@ -104,7 +104,7 @@ async fn january_from_ndjson() {
 #[ignore = "needs ../shared"]
 async fn a_year_from_parquet_through_tables() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     a_year(&server.connect().await).await;
     assert_eq!(server.stop(), Some(0));
 }
@@ -129,7 +129,7 @@ async fn a_quarter_from_csv_file_by_file_with_kills_in_between() {
     let data = shared("data/flights");
     let inbox = tempfile::tempdir().expect("a directory");
     let dir = tempfile::tempdir().expect("a directory");
-    let mut server = Server::start(dir.path());
+    let mut server = TestServer::start(dir.path());
     {
         let client = server.connect().await;
         source(&client, "SOURCE", "flights", FLIGHTS, &inbox.path().join("flights-*.csv"), CSV).await;
@@ -147,7 +147,7 @@ async fn a_quarter_from_csv_file_by_file_with_kills_in_between() {
         fs::rename(&coming, inbox.path().join(file)).expect("renamed");
         tokio::time::sleep(Duration::from_millis(pauses_ms[index % pauses_ms.len()])).await;
         server.kill_hard();
-        server = Server::start(dir.path());
+        server = TestServer::start(dir.path());
     }
     let client = server.connect().await;
     check(&client, &data.join("expected/quarter1")).await;

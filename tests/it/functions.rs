@@ -1,9 +1,9 @@
 //! Functions, operators and casts, compared with PostgreSQL over a grid of arguments: NULLs, edges, nonsense. Errors are compared by SQLSTATE.
 //!
-//! `EDDYLINE_FUNCTION=name` runs only those that begin so, and prints what differs; `EDDYLINE_SEED=n` chooses other arguments.
+//! `EDDYLINE_FUNCTION=prefix` selects functions by name and prints the differences; `EDDYLINE_SEED=n` chooses other arguments.
 
-use crate::harness::{Server, nightly};
-use crate::postgres::Postgres;
+use crate::harness::postgres::PostgresServer;
+use crate::harness::{TestServer, nightly};
 use eddyline_expr::functions::types::Type;
 use eddyline_expr::functions::{Overload, chapters};
 use rand::rngs::SmallRng;
@@ -14,7 +14,7 @@ use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
 /// Calls of each signature.
 const CALLS: usize = 40;
 
-/// Signatures that are ours alone, or whose results are no function of their arguments.
+/// Signatures that PostgreSQL lacks, or that are not deterministic.
 const OURS: [&str; 6] = ["random", "gen_random_uuid", "similar_to", "overlaps", "position", "row_to_json"];
 
 /// What differs on purpose; docs/functions.md says why.
@@ -239,7 +239,7 @@ fn call(name: &str, args: &[String]) -> String {
     if is_json { format!("({text})::jsonb") } else { text }
 }
 
-/// Calls of a signature: one with a NULL in each place, then others by chance.
+/// Calls of a signature: one with a NULL in each position, then random ones.
 fn calls(overload: &Overload, random: &mut SmallRng, count: usize) -> BTreeSet<String> {
     let parameter = |i: usize| overload.args[i.min(overload.args.len() - 1)];
     let mut found = BTreeSet::new();
@@ -288,7 +288,7 @@ fn operators(random: &mut SmallRng, count: usize) -> Vec<(String, BTreeSet<Strin
     found
 }
 
-/// What a server says: the value, or the error's SQLSTATE.
+/// The value, or the error's SQLSTATE.
 async fn answer(client: &Client, expression: &str) -> String {
     match client.simple_query(&format!("SELECT {expression}")).await {
         Ok(messages) => {
@@ -297,7 +297,7 @@ async fn answer(client: &Client, expression: &str) -> String {
             row.flatten().unwrap_or_else(|| "NULL".into())
         }
         Err(e) => match e.code() {
-            // Which of three says that a text is no time depends on how far it was read; DATE + unknown is one of them or ambiguous.
+            // Which of three SQLSTATEs an invalid time gets depends on how far it was parsed. DATE + unknown gets one of them, or is ambiguous.
             Some(code) if ["22007", "22008", "22023", "42725"].contains(&code.code()) => "ERROR 22007".into(),
             Some(code) => format!("ERROR {}", code.code()),
             None => format!("LOST {e}"),
@@ -340,11 +340,11 @@ fn is_near(ours: &str, theirs: &str) -> bool {
 #[tokio::test]
 #[ignore = "nightly"]
 async fn functions_are_those_of_postgres() {
-    let postgres = Postgres::find().await.expect("EDDYLINE_POSTGRES or EDDYLINE_NIGHTLY is set");
+    let postgres = PostgresServer::start().await;
     let (theirs, connection) = tokio_postgres::connect(&postgres.parameters, NoTls).await.expect("connects");
     tokio::spawn(connection);
     let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let ours = server.connect().await;
     // PostgreSQL takes its time for the factorial of a large number.
     theirs.batch_execute("SET statement_timeout = 300").await.unwrap();

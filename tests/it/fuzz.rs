@@ -1,17 +1,17 @@
-//! What the fuzzer has found interesting (`cargo xtask fuzz`), once more and with small changes, against the program as users have it.
+//! Replays the corpus of `cargo xtask fuzz`, and small mutations of it, against the real binary.
 
 #[path = "../../fuzz/feed.rs"]
 mod feed;
 
-use crate::harness::{Server, nightly, run, value};
-use crate::rest::request;
-use feed::{DOORS, Door, SETUP};
+use crate::harness::http::request;
+use crate::harness::{TestServer, nightly, run, value};
+use feed::{DOORS, FuzzTarget, SETUP};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// Cuts, repeats, swaps and flips: without a look at what that does.
+/// Cuts, repeats, swaps and flips bytes, without coverage feedback.
 fn changed(input: &[u8], other: &[u8], random: &mut SmallRng) -> Vec<u8> {
     let mut out = input.to_vec();
     for _ in 0..random.random_range(1..4) {
@@ -29,8 +29,8 @@ fn changed(input: &[u8], other: &[u8], random: &mut SmallRng) -> Vec<u8> {
     out
 }
 
-/// Feeds all inputs of a door, then changed ones until the time is over.
-fn feed_all(door: Door, inputs: &[Vec<u8>], time: Duration, pg: &str, http: &str) {
+/// Feeds the corpus of a target, then mutations until the time is over.
+fn feed_all(door: FuzzTarget, inputs: &[Vec<u8>], time: Duration, pg: &str, http: &str) {
     let give = |input: &[u8]| {
         let answered = feed::feed(door, input, pg, http);
         answered.unwrap_or_else(|e| panic!("{door:?}: {e} after {:?}", String::from_utf8_lossy(input)));
@@ -44,9 +44,9 @@ fn feed_all(door: Door, inputs: &[Vec<u8>], time: Duration, pg: &str, http: &str
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn made_up_input_breaks_nothing() {
+async fn the_server_survives_the_mutated_corpus() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let root = server.connect().await;
     run(&root, &format!("CREATE USER {}", feed::USER)).await;
     let time = Duration::from_secs(if nightly() { 60 } else { 2 });

@@ -1,11 +1,11 @@
 //! CREATE INDEX: the same answers, from fewer rows.
 
-use crate::harness::{Server, refused, rows, run, value};
+use crate::harness::{TestServer, refused, rows, run, value};
 
 #[tokio::test]
 async fn indexes_answer_as_their_tables_do() {
     let dir = tempfile::tempdir().expect("a folder");
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let client = server.connect().await;
     run(&client, "CREATE TABLE t (id int PRIMARY KEY, a int, b text, c int); CREATE TABLE loose (a int, b text)").await;
     run(
@@ -68,7 +68,7 @@ async fn indexes_answer_as_their_tables_do() {
         assert_eq!(refused(&client, statement).await.0, code, "{statement}");
     }
     server.kill_hard();
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let client = server.connect().await;
     assert_eq!(value(&client, "SELECT count(*) FROM t2 WHERE aa = 1000").await, "50");
     run(&client, "DROP INDEX t_a_idx; DROP TABLE t2; DROP TABLE loose").await;

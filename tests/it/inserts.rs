@@ -1,6 +1,6 @@
-//! Long INSERTs of constants go a shorter way than others: what they write, and how they fail, must be the same.
+//! Long INSERTs of constants take a fast path. It must write the same rows and raise the same errors as the general one.
 
-use crate::harness::{Server, rows, run};
+use crate::harness::{TestServer, rows, run};
 use tokio_postgres::Client;
 
 const TYPES: &[&str] = &[
@@ -74,9 +74,9 @@ async fn outcome(client: &Client, values: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn long_ones_write_what_short_ones_write() {
+async fn the_bulk_insert_path_equals_the_general_path() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let client = server.connect().await;
     let blanks = " ".repeat(4000);
     for of in TYPES {
@@ -93,7 +93,7 @@ async fn long_ones_write_what_short_ones_write() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_hundred_thousand_rows_in_one_statement() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let client = server.connect().await;
     run(&client, "CREATE TABLE t (id INT PRIMARY KEY, name VARCHAR DEFAULT 'nobody', n BIGINT GENERATED ALWAYS AS IDENTITY, twice INT GENERATED ALWAYS AS (id * 2) STORED)").await;
     let values = |width: usize| (0..100_000).map(|i| format!("({i}{})", ", 'x'".repeat(width - 1))).collect::<Vec<_>>().join(",");
@@ -101,7 +101,7 @@ async fn a_hundred_thousand_rows_in_one_statement() {
     let sums = "SELECT count(*), sum(id), sum(twice), count(DISTINCT n), min(name) FROM t";
     let expected = ["100000", "4999950000", "9999900000", "100000", "nobody"];
     assert_eq!(rows(&client, sums).await, [expected.map(str::to_owned)]);
-    // In a block, read back before its end; then forgotten.
+    // Visible inside its transaction, then rolled back.
     run(&client, "BEGIN").await;
     run(&client, &format!("INSERT INTO t (id, name) VALUES {}", values(2))).await;
     assert_eq!(rows(&client, "SELECT count(*) FROM t WHERE name = 'x'").await, [["100000"]]);
@@ -123,7 +123,7 @@ async fn a_hundred_thousand_rows_in_one_statement() {
 #[tokio::test]
 async fn idle_tables_accept_writes_after_the_view_that_joined_them_is_dropped() {
     let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let client = server.connect().await;
     run(&client, "SET statement_timeout = '60s'; CREATE TABLE a (x int); CREATE TABLE b (x int); CREATE TABLE c (x int)").await;
     for order in [["a", "b", "c"], ["c", "b", "a"], ["b", "a", "c"]] {

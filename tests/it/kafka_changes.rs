@@ -1,8 +1,8 @@
 //! Topics of changes into keyed tables: updates, deletes, tombstones and changed keys, in JSON and Avro, equal to a model.
 
-use crate::broker::{Broker, program};
-use crate::harness::{Server, refused, rows, run, until};
-use crate::registry::Registry;
+use crate::harness::broker::KafkaBroker;
+use crate::harness::schema_registry::MockSchemaRegistry;
+use crate::harness::{TestServer, refused, rows, run, until};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
@@ -27,7 +27,7 @@ fn text(value: &str, out: &mut Vec<u8>) {
     out.extend_from_slice(value.as_bytes());
 }
 
-/// A change as Debezium tells it, with the key of its message.
+/// A Debezium change event with its message key.
 fn change(avro: bool, id: i64, before: Option<&Row>, after: Option<&Row>) -> Message {
     let op = match (before, after) {
         (None, _) => "c",
@@ -56,7 +56,7 @@ fn change(avro: bool, id: i64, before: Option<&Row>, after: Option<&Row>) -> Mes
     (key, Some(value))
 }
 
-/// Random changes of a table, as messages; the table is brought up to them.
+/// Applies random changes to the model table, and returns them as messages.
 fn history(random: &mut SmallRng, table: &mut BTreeMap<i64, Row>, avro: bool, count: usize) -> Vec<Message> {
     let mut messages = Vec::new();
     for _ in 0..count {
@@ -67,7 +67,7 @@ fn history(random: &mut SmallRng, table: &mut BTreeMap<i64, Row>, avro: bool, co
                 let (key, value) = change(avro, id, Some(&old), None);
                 messages.extend([(key.clone(), value), (key, None)]);
             }
-            // Another key is another row: the old one goes, the new one comes.
+            // A key change is a delete and an insert.
             (Some(old), 1) if !table.contains_key(&(id + 1000)) => {
                 let (key, value) = change(avro, id, Some(&old), None);
                 messages.extend([(key.clone(), value), (key, None), change(avro, id + 1000, None, Some(&old))]);
@@ -83,15 +83,14 @@ fn history(random: &mut SmallRng, table: &mut BTreeMap<i64, Row>, avro: bool, co
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn changes_make_the_table_that_they_come_from() {
-    let program = program();
-    let broker = Broker::start(&program);
+async fn a_changelog_topic_reproduces_its_table() {
+    let broker = KafkaBroker::start();
     let envelope = format!(
         r#"{{"type":"record","name":"Envelope","namespace":"t","fields":[{{"name":"before","type":["null",{ROW}]}},{{"name":"after","type":["null","Value"]}},{{"name":"op","type":"string"}}]}}"#
     );
-    let registry = Registry::start(vec![(1, "avro-value", envelope), (2, "avro-key", KEY.to_owned())]);
+    let registry = MockSchemaRegistry::start(vec![(1, "avro-value", envelope), (2, "avro-key", KEY.to_owned())]);
     let dir = tempfile::tempdir().expect("a directory");
-    let mut server = Server::start(dir.path());
+    let mut server = TestServer::start(dir.path());
     let mut client = server.connect().await;
     run(&client, "CREATE SECRET registry_password AS 'password'").await;
     run(&client, &format!("CREATE CONNECTION kafka WITH (properties.bootstrap.server = '127.0.0.1:{}')", broker.port)).await;
@@ -124,7 +123,7 @@ async fn changes_make_the_table_that_they_come_from() {
         }
         if round < 3 {
             server.kill_hard();
-            server = Server::start(dir.path());
+            server = TestServer::start(dir.path());
             client = server.connect().await;
         }
     }

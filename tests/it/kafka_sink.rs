@@ -1,7 +1,7 @@
-//! Kafka topics as targets: consumers get every committed change once, however often the server is killed or the broker stands still.
+//! Kafka sinks deliver every committed change once, across server kills and broker stalls.
 
-use crate::broker::{Broker, Told, program};
-use crate::harness::{Server, refused, rows, run, until};
+use crate::harness::broker::{ConsumedMessage, KafkaBroker};
+use crate::harness::{TestServer, refused, rows, run, until};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,7 +18,7 @@ fn value(text: &Option<String>) -> Option<Value> {
 }
 
 /// The last value of each key; a key is always in one partition.
-fn table(told: &[Told]) -> BTreeMap<String, Value> {
+fn table(told: &[ConsumedMessage]) -> BTreeMap<String, Value> {
     let (mut table, mut places) = (BTreeMap::new(), BTreeMap::new());
     for message in told {
         let key = message.key.clone().expect("a key");
@@ -33,11 +33,10 @@ fn table(told: &[Told]) -> BTreeMap<String, Value> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn consumers_get_every_change_once() {
-    let program = program();
-    let broker = Broker::start(&program);
+    let broker = KafkaBroker::start();
     broker.create_topic("ready").await;
     let dir = tempfile::tempdir().expect("a directory");
-    let mut server = Server::start(dir.path());
+    let mut server = TestServer::start(dir.path());
     let mut client = server.connect().await;
     run(&client, "CREATE TABLE t (id INT PRIMARY KEY, part INT, amount NUMERIC(10, 2))").await;
     run(&client, "CREATE TABLE log (id INT) APPEND ONLY").await;
@@ -57,7 +56,7 @@ async fn consumers_get_every_change_once() {
     run(&client, &sink("parts", "AS SELECT part, sum(amount) AS total FROM t GROUP BY part", broker.port, "FORMAT UPSERT ENCODE JSON"))
         .await;
     run(&client, &sink("changes", "FROM t", broker.port, "FORMAT DEBEZIUM ENCODE JSON")).await;
-    // Several rows have the key that the target is told.
+    // Several rows share the sink's key.
     let first = sink("firsts", "FROM t", broker.port, "FORMAT UPSERT ENCODE JSON").replace("topic =", "primary_key = 'part', topic =");
     run(&client, &first).await;
     for round in 1..=4 {
@@ -66,12 +65,12 @@ async fn consumers_get_every_change_once() {
         run(&client, &format!("DELETE FROM t WHERE id % 50 = {round}")).await;
         if round < 4 {
             server.kill_hard();
-            server = Server::start(dir.path());
+            server = TestServer::start(dir.path());
             client = server.connect().await;
         }
     }
 
-    // A broker that stands still holds nobody up.
+    // A stalled broker blocks no writer.
     broker.hold(true);
     run(&client, "INSERT INTO log VALUES (5000)").await;
     until(&client, "SELECT count(*) FROM eddy_catalog.sinks WHERE name = 'events' AND backlog > 0", |r| r == [["1"]]).await;

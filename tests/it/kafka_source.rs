@@ -1,7 +1,7 @@
-//! Kafka topics as sources: every message counts once, however often the server is killed; what cannot be read is said.
+//! Kafka sources ingest every message once across kills, and report those that cannot be decoded.
 
-use crate::broker::{Broker, program};
-use crate::harness::{Server, refused, rows, run, until};
+use crate::harness::broker::KafkaBroker;
+use crate::harness::{TestServer, refused, rows, run, until};
 use rdkafka::admin::{AdminOptions, NewPartitions};
 use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
@@ -17,12 +17,11 @@ fn order(id: u64) -> Option<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_message_counts_once() {
-    let program = program();
-    let broker = Broker::start(&program);
+    let broker = KafkaBroker::start();
     broker.create_topic("orders").await;
     broker.produce("orders", (0..20_000).map(order));
     let dir = tempfile::tempdir().expect("a directory");
-    let mut server = Server::start(dir.path());
+    let mut server = TestServer::start(dir.path());
     let mut client = server.connect().await;
     let source = |topic: &str, port: u16| {
         format!(
@@ -45,7 +44,7 @@ async fn every_message_counts_once() {
     for part in 1..4 {
         broker.produce("orders", (part * 20_000..(part + 1) * 20_000).map(order));
         server.kill_hard();
-        server = Server::start(dir.path());
+        server = TestServer::start(dir.path());
         client = server.connect().await;
     }
     // Partitions that come later are read from their beginning.
@@ -62,20 +61,20 @@ async fn every_message_counts_once() {
     let places = "SELECT count(DISTINCT p::text || ' ' || _message_offset::text), count(*) FILTER (WHERE k = '19999'), min(at) > '2020-01-01' FROM parts";
     until(&client, places, |r| r == [[good.len().to_string(), "5".into(), "t".into()]]).await;
 
-    // A topic of the same name is another one.
+    // A recreated topic is a new topic.
     assert_eq!(server.stop(), Some(0));
     broker.admin().delete_topics(&["orders"], &AdminOptions::new()).await.expect("answered");
     broker.create_topic("orders").await;
     broker.produce("orders", (200_000..200_009).map(order));
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let client = server.connect().await;
     until(&client, "SELECT n FROM totals", |r| r == [[(good.len() + 9).to_string()]]).await;
     let gaps = rows(&client, "SELECT count(*) > 0 FROM eddy_catalog.errors WHERE kind = 'source' AND message LIKE '%was recreated%'").await;
     assert_eq!(gaps, [["t"]]);
 
-    // Where a topic ends is known now and then, and told with what is read.
+    // End offsets are fetched periodically and reported with the rows.
     let mut left = 100;
-    while !crate::rest::request(&server, "GET", "/metrics", None).1.contains("eddyline_source_lag_messages{job=") {
+    while !crate::harness::http::request(&server, "GET", "/metrics", None).1.contains("eddyline_source_lag_messages{job=") {
         assert!(left > 0, "there is no lag in the metrics");
         left -= 1;
         broker.produce("orders", (300_000..300_001).map(order));
@@ -85,7 +84,7 @@ async fn every_message_counts_once() {
 }
 
 /// Messages with a header, through a producer of their own.
-fn produce_with_headers(broker: &Broker, topic: &str, count: i32) {
+fn produce_with_headers(broker: &KafkaBroker, topic: &str, count: i32) {
     let producer: BaseProducer = broker.config().create().expect("a producer");
     for n in 0..count {
         let trace = format!("t{n}");
@@ -99,13 +98,12 @@ fn produce_with_headers(broker: &Broker, topic: &str, count: i32) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sources_are_held_repaired_and_stopped() {
-    let program = program();
-    let broker = Broker::start(&program);
+async fn sources_are_throttled_repaired_and_stopped() {
+    let broker = KafkaBroker::start();
     broker.create_topic("readings").await;
     produce_with_headers(&broker, "readings", 20);
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let client = server.connect().await;
     let table = |name: &str, more: &str| {
         format!(
@@ -125,7 +123,7 @@ async fn sources_are_held_repaired_and_stopped() {
     let (state, message) = refused(&client, "ALTER TABLE held SET (properties.bootstrap.server = '127.0.0.1:1')").await;
     assert!(state == "08001", "{state} {message}");
 
-    // What could not be read is read by a table that takes it.
+    // Rejected messages are read again once the table accepts them.
     until(&client, "SELECT count(*) FROM eddy_catalog.errors WHERE message LIKE '%hot%'", |r| r == [["1"]]).await;
     run(&client, "REPLAY ERRORS OF held").await;
     assert_eq!(rows(&client, "SELECT count(*) FROM held").await, [["19"]]);
@@ -134,7 +132,7 @@ async fn sources_are_held_repaired_and_stopped() {
     run(&client, "REPLAY ERRORS OF held INTO repaired WHERE message LIKE '%hot%' AND kind = 'decode'").await;
     assert_eq!(rows(&client, "SELECT id, temp FROM repaired").await, [["7", "hot"]]);
 
-    // Who wants no gap gets none, and a reason.
+    // A source that must not skip messages stops and reports why.
     let _ = client.batch_execute(&table("strict", ", on_error = 'stop'")).await;
     until(&client, "SELECT count(*) FROM eddy_catalog.jobs WHERE name = 'strict' AND reason LIKE '%a record cannot be read%hot%'", |r| {
         r == [["1"]]

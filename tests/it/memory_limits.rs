@@ -1,7 +1,7 @@
-//! Statements that make much data of little: they stream within `--memory-limit`, or fail with 53200. The server's peak resident size is the judge.
+//! Statements that expand their input stream within `--memory-limit`, or fail with 53200. The tests check the server's peak resident size.
 
-use crate::cluster::{Cluster, connect, insist};
-use crate::harness::{Server, refused, rows, run, tell, until, value};
+use crate::harness::cluster::{TestCluster, connect};
+use crate::harness::{TestServer, error_text, refused, rows, run, run_with_retries, until, value};
 use futures::TryStreamExt;
 use tokio_postgres::Client;
 
@@ -17,19 +17,19 @@ fn assert_peak_within_limit(pid: u32, after: &str) {
 }
 
 /// A server with a table `t` of 4,000 rows in which `n` is 200,000.
-struct Limited {
-    server: Server,
+struct LimitedServer {
+    server: TestServer,
     client: Client,
     _dir: tempfile::TempDir,
 }
 
-impl Limited {
+impl LimitedServer {
     async fn start() -> Self {
         let dir = tempfile::tempdir().expect("a directory");
-        let server = Server::start_with(dir.path(), &["--memory-limit", &format!("{LIMIT_MIB}MiB"), "--parallelism", "2"], &[]);
+        let server = TestServer::start_with(dir.path(), &["--memory-limit", &format!("{LIMIT_MIB}MiB"), "--parallelism", "2"], &[]);
         let client = server.connect().await;
         run(&client, TABLE).await;
-        Limited { server, client, _dir: dir }
+        LimitedServer { server, client, _dir: dir }
     }
 
     fn assert_within_limit(&self, after: &str) {
@@ -50,7 +50,7 @@ impl Limited {
 
 #[tokio::test]
 async fn views_stream_what_they_do_not_keep() {
-    let limited = Limited::start().await;
+    let limited = LimitedServer::start().await;
     for (query, expected) in [
         ("SELECT count(*) FROM t, generate_series(1::bigint, n) g WHERE id <= 400 AND g > id", "79919800"),
         ("SELECT sum(octet_length(repeat('x', n))) FROM t", "800000000"),
@@ -73,9 +73,9 @@ async fn views_stream_what_they_do_not_keep() {
 async fn a_view_that_cannot_hold_its_rows_fails_alone() {
     for query in ["SELECT id, generate_series(1, n) FROM t", "SELECT id, repeat('x', n) FROM t", "SELECT id, repeat('x', n * 5000) FROM t"]
     {
-        Limited::start().await.refuses(&format!("CREATE MATERIALIZED VIEW v AS {query}")).await;
+        LimitedServer::start().await.refuses(&format!("CREATE MATERIALIZED VIEW v AS {query}")).await;
     }
-    let limited = Limited::start().await;
+    let limited = LimitedServer::start().await;
     // A view that exists is quarantined, and its table takes writes.
     run(&limited.client, "CREATE TABLE u (id INT PRIMARY KEY, n INT); CREATE MATERIALIZED VIEW v AS SELECT id, repeat('x', n) FROM u")
         .await;
@@ -87,7 +87,7 @@ async fn a_view_that_cannot_hold_its_rows_fails_alone() {
 
 #[tokio::test]
 async fn ordinary_expansions_are_not_refused() {
-    let limited = Limited::start().await;
+    let limited = LimitedServer::start().await;
     let client = &limited.client;
     run(client, "CREATE TABLE e (id INT PRIMARY KEY, n INT); CREATE MATERIALIZED VIEW g AS SELECT id, x FROM e, generate_series(1, n) x")
         .await;
@@ -103,7 +103,7 @@ async fn ordinary_expansions_are_not_refused() {
 /// Chunks are split at other rows when they are retracted.
 #[tokio::test]
 async fn split_chunks_keep_their_rows_and_errors() {
-    let limited = Limited::start().await;
+    let limited = LimitedServer::start().await;
     let query = "SELECT id % 3 AS k, count(x), sum(octet_length(x)) FROM (SELECT id, repeat('x', n / (id % 100)) AS x FROM t) s GROUP BY ROLLUP (1)";
     run(&limited.client, &format!("CREATE MATERIALIZED VIEW v AS {query}")).await;
     limited.gives("SELECT count FROM v WHERE k IS NULL", "3960").await;
@@ -117,7 +117,7 @@ async fn split_chunks_keep_their_rows_and_errors() {
 
 #[tokio::test]
 async fn queries_stream_large_values() {
-    let limited = Limited::start().await;
+    let limited = LimitedServer::start().await;
     let wide = "(SELECT id, repeat('x', n) || id AS x FROM t) s";
     for (sql, expected) in [
         ("SELECT count(*) FROM t, generate_series(1::bigint, n) WHERE id <= 400".to_owned(), "80000000"),
@@ -149,12 +149,12 @@ async fn queries_stream_large_values() {
 
 #[tokio::test]
 async fn large_results_stream() {
-    let limited = Limited::start().await;
+    let limited = LimitedServer::start().await;
     for (sql, count) in [
         ("SELECT array_fill(1, ARRAY[16000])::vector FROM generate_series(1, 10000)", 10_000),
         ("SELECT repeat('x', id * 80) FROM t", 4_000),
     ] {
-        let result = limited.client.query_raw(sql, [0i32; 0]).await.unwrap_or_else(|error| panic!("{sql}: {}", tell(&error)));
+        let result = limited.client.query_raw(sql, [0i32; 0]).await.unwrap_or_else(|error| panic!("{sql}: {}", error_text(&error)));
         assert_eq!(result.try_fold(0, |seen, _| async move { Ok(seen + 1) }).await.expect(sql), count);
         limited.assert_within_limit(sql);
     }
@@ -162,7 +162,7 @@ async fn large_results_stream() {
 
 #[tokio::test]
 async fn notifications_of_a_transaction_are_counted() {
-    let limited = Limited::start().await;
+    let limited = LimitedServer::start().await;
     limited.refuses("BEGIN; SELECT count(pg_notify('c', repeat('x', 4000) || g)) FROM generate_series(1, 1000000) g").await;
     // The rollback returns their memory, and equal ones count once.
     run(&limited.client, "ROLLBACK; BEGIN").await;
@@ -174,15 +174,15 @@ async fn notifications_of_a_transaction_are_counted() {
 #[tokio::test]
 async fn compute_nodes_stay_within_the_limit() {
     let dir = tempfile::tempdir().expect("a directory");
-    let cluster = Cluster::new(dir.path(), 1);
+    let cluster = TestCluster::new(dir.path(), 1);
     let _metas = cluster.start_metas();
     let nodes = [cluster.start("first", "compute,frontend"), cluster.start("second", "compute")];
     let client = connect(&nodes[0]).await;
     for statement in TABLE.split(';') {
-        insist(&client, statement).await;
+        run_with_retries(&client, statement).await;
     }
     until(&client, "SELECT count(DISTINCT node) FROM eddy_catalog.shards", |found| found == [["2"]]).await;
-    insist(&client, "CREATE MATERIALIZED VIEW total AS SELECT sum(octet_length(repeat('x', n))) FROM t").await;
+    run_with_retries(&client, "CREATE MATERIALIZED VIEW total AS SELECT sum(octet_length(repeat('x', n))) FROM t").await;
     until(&client, "SELECT * FROM total", |found| found == [["800000000"]]).await;
     let kept = "CREATE MATERIALIZED VIEW kept AS SELECT id, repeat('x', n) FROM t";
     let (code, message) = refused(&client, kept).await;

@@ -1,6 +1,6 @@
 //! Nexmark through the whole engine, against checksums that another engine computed over the same events.
 
-use crate::harness::{Server, rows, run, shared, until};
+use crate::harness::{TestServer, rows, run, shared, until};
 use md5::{Digest, Md5};
 use serde_json::Value;
 use tokio_postgres::Client;
@@ -83,7 +83,7 @@ async fn create_inputs(client: &Client, kind: &str) {
 async fn agrees(client: &Client, name: &str, oracle: &Value) {
     let wanted = &oracle["queries"][name];
     let select = format!("SELECT {} FROM {name}", expressions(wanted["columns"].as_str().expect("columns")));
-    let deadline = std::time::Instant::now() + crate::harness::PATIENCE;
+    let deadline = std::time::Instant::now() + crate::harness::TIMEOUT;
     loop {
         let (count, sum) = checksum(&rows(client, &select).await);
         if count as u64 == wanted["rows"] && sum == wanted["sum"] {
@@ -98,7 +98,7 @@ async fn agrees(client: &Client, name: &str, oracle: &Value) {
 #[ignore = "needs ../shared"]
 async fn views_have_the_oracles_checksums() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     all_queries(&server.connect().await).await;
     assert_eq!(server.stop(), Some(0));
 }
@@ -133,7 +133,7 @@ async fn create_timed_inputs(client: &Client, events: u64) {
 #[ignore = "needs ../shared"]
 async fn closing_windows_have_the_oracles_checksums() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let client = server.connect().await;
     create_timed_inputs(&client, EVENTS).await;
     for (name, query) in QUERIES.iter().filter(|(name, _)| ["q5", "q7", "q8"].contains(name)) {
@@ -152,7 +152,7 @@ async fn closing_sessions_equal_a_batch_query() {
         )
         SELECT bidder, count(*), min(date_time), max(date_time) + INTERVAL '10 seconds' FROM numbered GROUP BY bidder, session";
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let client = server.connect().await;
     create_timed_inputs(&client, 5 * EVENTS).await;
     run(&client, "CREATE MATERIALIZED VIEW bids AS SELECT bidder, date_time FROM bid").await;
@@ -176,7 +176,7 @@ async fn all_views_at_once_survive_a_crash() {
     for (parallelism, views_first) in &all[..if crate::harness::nightly() { 4 } else { 1 }] {
         let dir = tempfile::tempdir().expect("a directory");
         let flags = ["--parallelism", parallelism];
-        let server = Server::start_with(dir.path(), &flags, &[]);
+        let server = TestServer::start_with(dir.path(), &flags, &[]);
         let client = server.connect().await;
         create_inputs(&client, "TABLE").await;
         if !views_first {
@@ -186,7 +186,7 @@ async fn all_views_at_once_survive_a_crash() {
             run(&client, &format!("CREATE MATERIALIZED VIEW {name} AS {query}")).await;
         }
         server.kill_hard();
-        let server = Server::start_with(dir.path(), &flags, &[]);
+        let server = TestServer::start_with(dir.path(), &flags, &[]);
         let client = server.connect().await;
         for (name, _) in QUERIES {
             agrees(&client, name, &oracle).await;

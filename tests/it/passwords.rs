@@ -1,6 +1,6 @@
 //! Users and passwords, over the Postgres wire (SCRAM-SHA-256) and HTTP (Basic).
 
-use crate::harness::{Server, program, refused, rows, run, value};
+use crate::harness::{TestServer, program, refused, rows, run, value};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use std::time::{Duration, Instant};
@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 use tokio_postgres::{Client, NoTls};
 
 /// Logs in; an error as its SQLSTATE.
-pub async fn login(server: &Server, user: &str, password: &str) -> Result<Client, String> {
+pub async fn login(server: &TestServer, user: &str, password: &str) -> Result<Client, String> {
     let (host, port) = server.pg.split_once(':').expect("an address");
     let mut config = tokio_postgres::Config::new();
     config.host(host).port(port.parse().expect("a port")).dbname("dev").user(user).password(password);
@@ -19,14 +19,14 @@ pub async fn login(server: &Server, user: &str, password: &str) -> Result<Client
 }
 
 /// The answer to a statement over HTTP, as a user with a password.
-pub async fn post(server: &Server, user: Option<(&str, &str)>, sql: &str) -> String {
+pub async fn post(server: &TestServer, user: Option<(&str, &str)>, sql: &str) -> String {
     let body = serde_json::json!({ "sql": sql }).to_string();
     let credentials = user.map(|(user, password)| format!("Authorization: Basic {}\r\n", BASE64.encode(format!("{user}:{password}"))));
     send(server, "/v1/sql", &credentials.unwrap_or_default(), &body).await
 }
 
-/// The answer to JSON that is posted; `headers`: more of them, each with its line's end.
-pub async fn send(server: &Server, path: &str, headers: &str, body: &str) -> String {
+/// Posts JSON and returns the raw response. Each line of `headers` ends with CRLF.
+pub async fn send(server: &TestServer, path: &str, headers: &str, body: &str) -> String {
     let mut stream = TcpStream::connect(&server.http).await.expect("connects");
     let length = body.len();
     let request = format!(
@@ -39,14 +39,14 @@ pub async fn send(server: &Server, path: &str, headers: &str, body: &str) -> Str
 }
 
 /// Status of a query over HTTP.
-async fn http_status(server: &Server, user: Option<(&str, &str)>) -> String {
+async fn http_status(server: &TestServer, user: Option<(&str, &str)>) -> String {
     post(server, user, "SELECT current_user").await.split(' ').nth(1).expect("a status").to_owned()
 }
 
 #[tokio::test]
-async fn from_the_first_password_on_everybody_needs_one() {
+async fn the_first_password_enables_authentication() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let root = server.connect().await;
     login(&server, "anybody", "").await.expect("nobody has a password");
     assert_eq!(http_status(&server, None).await, "200");
@@ -64,7 +64,7 @@ async fn from_the_first_password_on_everybody_needs_one() {
     let ann = login(&server, "ann", "it's").await.expect("the right password");
     assert_eq!(value(&ann, "SELECT current_user").await, "ann");
     run(&ann, "CREATE TABLE hers (k INT PRIMARY KEY)").await;
-    // The same answer, as late, for a wrong password, a user without one, and one who does not exist.
+    // A wrong password, a user without one and an unknown user get the same error after the same delay.
     for (user, password) in [("root", "Pencil"), ("ann", "pencil"), ("bob", "x"), ("nobody", "x")] {
         let start = Instant::now();
         assert_eq!(login(&server, user, password).await.map(drop), Err("28P01".to_owned()), "{user}");
@@ -83,7 +83,7 @@ async fn from_the_first_password_on_everybody_needs_one() {
     assert!(login(&server, "ann", "it's").await.is_err());
     // After a restart, too.
     assert_eq!(server.stop(), Some(0));
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     assert!(login(&server, "root", "").await.is_err());
     let ann = login(&server, "ann", "other").await.expect("the new password");
     run(&ann, "DROP TABLE hers").await;
@@ -105,19 +105,19 @@ async fn other_machines_are_served_only_with_a_password() {
     assert!(said.contains("EDDYLINE_ROOT_PASSWORD") && said.contains("--allow-anybody"), "{said}");
     let file = dir.path().join("password");
     std::fs::write(&file, "pencil\nnot this\n").expect("written");
-    let server = Server::start_with(dir.path(), &["--root-password", &format!("@{}", file.display())], &[]);
+    let server = TestServer::start_with(dir.path(), &["--root-password", &format!("@{}", file.display())], &[]);
     let root = login(&server, "root", "pencil").await.expect("the first password");
     run(&root, "ALTER USER root PASSWORD 'own'").await;
     assert!(!value(&root, "SELECT string_agg(value, ';') FROM eddy_catalog.settings").await.contains("pencil"));
     assert_eq!(server.stop(), Some(0));
-    let server = Server::start_with(dir.path(), &["--root-password", "pencil"], &[]);
+    let server = TestServer::start_with(dir.path(), &["--root-password", "pencil"], &[]);
     login(&server, "root", "own").await.expect("a start does not change it");
 }
 
 #[tokio::test]
 async fn signed_webhooks_need_no_password() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start_with(dir.path(), &["--root-password", "pencil"], &[]);
+    let server = TestServer::start_with(dir.path(), &["--root-password", "pencil"], &[]);
     let root = login(&server, "root", "pencil").await.expect("the first password");
     run(&root, "CREATE TABLE open (k INT) WITH (connector = 'webhook')").await;
     let signed = "signature.header = 'x-token', signature.algorithm = 'none', signature.secret = 'abc'";
@@ -130,9 +130,9 @@ async fn signed_webhooks_need_no_password() {
 }
 
 #[tokio::test]
-async fn logins_and_changes_can_be_looked_up() {
+async fn logins_and_changes_are_audited() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start_with(dir.path(), &[], &[("EDDYLINE_ROOT_PASSWORD", "pencil")]);
+    let server = TestServer::start_with(dir.path(), &[], &[("EDDYLINE_ROOT_PASSWORD", "pencil")]);
     let url = |user: &str, password: &str| format!("postgres://{user}:{password}@{}/dev", server.pg);
     let connect = |url: String| async move {
         let (client, connection) = tokio_postgres::connect(&url, tokio_postgres::NoTls).await?;
@@ -157,6 +157,6 @@ async fn logins_and_changes_can_be_looked_up() {
     ];
     assert_eq!(rows(&root, events).await, expected);
     assert_eq!(value(&root, "SELECT count(*) FROM eddy_catalog.audit WHERE statement LIKE '%rubber%'").await, "0");
-    // Others see what they did themselves.
+    // Ordinary users see only their own audit records.
     assert_eq!(value(&ann, "SELECT count(*) FROM eddy_catalog.audit WHERE \"user\" <> 'ann'").await, "0");
 }

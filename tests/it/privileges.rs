@@ -4,8 +4,8 @@
 
 mod matrix;
 
-use crate::cluster::{self, Cluster};
-use crate::harness::{PATIENCE, Server, refused, rows, run, tell, until, value};
+use crate::harness::cluster::{self, TestCluster};
+use crate::harness::{TIMEOUT, TestServer, error_text, refused, rows, run, until, value};
 use std::path::Path;
 use std::time::{Duration, Instant};
 use tokio_postgres::{AsyncMessage, Client, NoTls, SimpleQueryMessage};
@@ -23,7 +23,7 @@ async fn answer(client: &Client, sql: &str) -> String {
                 messages.iter().filter_map(|message| if let SimpleQueryMessage::Row(row) = message { Some(cells(row)) } else { None });
             rows.collect::<Vec<_>>().join("; ")
         }
-        Err(error) if tell(&error).contains(MARKER) => format!("leaks: {}", tell(&error)),
+        Err(error) if error_text(&error).contains(MARKER) => format!("leaks: {}", error_text(&error)),
         Err(error) => format!("error {}", error.code().map_or("?", |code| code.code())),
     }
 }
@@ -37,7 +37,7 @@ async fn run_script(client: &Client, path: &Path) -> Vec<String> {
         let (sql, expected) =
             rest.rsplit_once(if waits { " ~>" } else { " =>" }).map_or((rest, ""), |(sql, expected)| (sql, expected.trim()));
         run(client, &format!("SET ROLE {role}")).await;
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let mut found = answer(client, sql).await;
         let fits = |found: &str| expected.strip_suffix('*').map_or(found == expected, |start| found.starts_with(start));
         while waits && !fits(&found) && Instant::now() < deadline {
@@ -68,14 +68,14 @@ async fn run_scripts(client: &Client) {
 #[tokio::test]
 async fn scripts_hold_on_a_standalone_server() {
     let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     run_scripts(&server.connect().await).await;
 }
 
 #[tokio::test]
 async fn scripts_hold_on_a_cluster() {
     let dir = tempfile::tempdir().unwrap();
-    let cluster = Cluster::new(dir.path(), 1);
+    let cluster = TestCluster::new(dir.path(), 1);
     let _meta = cluster.start_metas();
     let _compute = [cluster.start("compute-0", "compute"), cluster.start("compute-1", "compute")];
     let frontend = cluster.start("frontend", "frontend");
@@ -85,7 +85,7 @@ async fn scripts_hold_on_a_cluster() {
 }
 
 /// A session while authentication is off; an error as its SQLSTATE.
-pub async fn connect_to(server: &Server, user: &str, database: &str) -> Result<Client, String> {
+pub async fn connect_to(server: &TestServer, user: &str, database: &str) -> Result<Client, String> {
     let connected = tokio_postgres::connect(&format!("postgres://{user}@{}/{database}", server.pg), NoTls).await;
     let (client, connection) = connected.map_err(|error| error.code().expect("a SQLSTATE").code().to_owned())?;
     tokio::spawn(connection);
@@ -95,7 +95,7 @@ pub async fn connect_to(server: &Server, user: &str, database: &str) -> Result<C
 #[tokio::test]
 async fn privileges_belong_to_one_database() {
     let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let root = server.connect().await;
     for sql in [
         "CREATE USER u; CREATE USER boss",
@@ -111,7 +111,7 @@ async fn privileges_belong_to_one_database() {
     run(&root_in_a, "ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO u; GRANT CREATE ON SCHEMA public TO boss").await;
     server.kill_hard();
 
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let root = server.connect().await;
     assert_eq!(connect_to(&server, "u", "b").await.map(drop), Err("42501".into()));
     for (database, select, schema, temporary) in [("a", "0", "", "error 42501"), ("dev", "error 42501", "error 42501", "")] {
@@ -144,7 +144,7 @@ async fn privileges_belong_to_one_database() {
 #[tokio::test]
 async fn the_views_of_an_unknown_user_survive_the_first_password() {
     let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let root = server.connect().await;
     run(&root, "CREATE TABLE t (k int); INSERT INTO t VALUES (1); CREATE VIEW base AS SELECT k FROM t").await;
     run(&connect_to(&server, "postgres", "dev").await.unwrap(), "CREATE MATERIALIZED VIEW m AS SELECT k FROM base").await;
@@ -156,7 +156,7 @@ async fn the_views_of_an_unknown_user_survive_the_first_password() {
 #[tokio::test]
 async fn an_option_without_effect_raises_a_warning() {
     let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     for (sql, ignored) in [
         ("CREATE TABLE t (k int) WITH (fillfactor = 70, autovacuum_enabled = false)", &["autovacuum_enabled", "fillfactor"][..]),
         ("CREATE TABLE typo (k int) WITH (conector = 'datagen')", &["conector"]),

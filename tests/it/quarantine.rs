@@ -1,8 +1,8 @@
 //! A view whose operator fails is detached: its table's writers and its siblings' readers notice nothing, and its own readers are warned.
 
-use crate::cluster::{Cluster, connect, free_address};
-use crate::harness::{Server, program, refused, rows, run, until, value};
-use crate::rest::request_with;
+use crate::harness::cluster::{TestCluster, connect};
+use crate::harness::http::request_with;
+use crate::harness::{TestServer, free_address, program, refused, rows, run, until, value};
 use serde_json::json;
 use tokio_postgres::{AsyncMessage, Client, NoTls};
 
@@ -31,7 +31,7 @@ async fn assert_last_commit(client: &Client) {
     assert_eq!(rows(client, "VERIFY STORE").await, Vec::<Vec<String>>::new());
 }
 
-async fn warnings(server: &Server, sql: &str) -> Vec<String> {
+async fn warnings(server: &TestServer, sql: &str) -> Vec<String> {
     let (client, mut connection) = tokio_postgres::connect(&format!("postgres://root@{}/dev", server.pg), NoTls).await.expect("connects");
     let mut found = Vec::new();
     let listen = async {
@@ -46,10 +46,10 @@ async fn warnings(server: &Server, sql: &str) -> Vec<String> {
 #[tokio::test]
 async fn a_failing_view_is_detached_and_warns_its_readers() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start_with(dir.path(), &["--parallelism", "4"], &[]);
+    let server = TestServer::start_with(dir.path(), &["--parallelism", "4"], &[]);
     run(&server.connect().await, SCHEMA).await;
     server.kill_hard();
-    let server = Server::start_with(dir.path(), &[], &[FAILURE]);
+    let server = TestServer::start_with(dir.path(), &[], &[FAILURE]);
     let client = server.connect().await;
     write_through_the_failure(&client).await;
 
@@ -71,7 +71,7 @@ async fn a_failing_view_is_detached_and_warns_its_readers() {
 
     run(&client, "VACUUM FULL").await;
     server.kill_hard();
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let client = server.connect().await;
     assert_last_commit(&client).await;
     run(&client, "RECOVER").await;
@@ -82,13 +82,13 @@ async fn a_failing_view_is_detached_and_warns_its_readers() {
 #[tokio::test]
 async fn a_view_that_fails_on_one_node_is_detached_on_all() {
     let dir = tempfile::tempdir().expect("a directory");
-    let cluster = Cluster::new(dir.path(), 1);
+    let cluster = TestCluster::new(dir.path(), 1);
     let (_metas, healthy) = (cluster.start_metas(), cluster.start("healthy", "compute,frontend"));
     let client = connect(&healthy).await;
     run(&client, SCHEMA).await;
     let mut command = program();
     command.envs([FAILURE]);
-    let _failing = Cluster::await_ready(cluster.spawn_command(command, "failing", "compute", &free_address(), &[]));
+    let _failing = TestCluster::await_ready(cluster.spawn_command(command, "failing", "compute", &free_address(), &[]));
     until(&client, "SELECT count(DISTINCT node) FROM eddy_catalog.shards", |rows| rows == [["2"]]).await;
     write_through_the_failure(&client).await;
 }
@@ -96,12 +96,12 @@ async fn a_view_that_fails_on_one_node_is_detached_on_all() {
 #[tokio::test]
 async fn a_failing_backfill_fails_only_its_create() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start_with(dir.path(), &[], &[FAILURE]);
+    let server = TestServer::start_with(dir.path(), &[], &[FAILURE]);
     let client = server.connect().await;
     let (table, views) = SCHEMA.split_once('\n').expect("lines");
     run(&client, table).await;
     assert!(refused(&client, views).await.1.contains("actors_operator"));
     run(&client, "INSERT INTO t VALUES (100, 0)").await;
     assert_eq!(rows(&client, "SELECT name, status FROM eddy_catalog.jobs").await, [["t", "running"]]);
-    assert!(crate::rest::request(&server, "GET", "/metrics", None).1.contains("\neddyline_domain_rollbacks_total 0"));
+    assert!(crate::harness::http::request(&server, "GET", "/metrics", None).1.contains("\neddyline_domain_rollbacks_total 0"));
 }

@@ -1,6 +1,6 @@
 //! Views with bounded RANGE frames recompute only the rows near a change. Their partitions here are much longer than their frames.
 
-use crate::harness::{Server, nightly, rows, run};
+use crate::harness::{TestServer, nightly, rows, run};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
@@ -23,7 +23,7 @@ const CALLS: &[&str] = &[
 #[tokio::test]
 async fn views_with_range_frames_equal_their_queries() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let client = server.connect().await;
     run(&client, "CREATE TABLE t (id int PRIMARY KEY, g int, k int, v int)").await;
     run(&client, "INSERT INTO t SELECT n, n % 2, nullif(n * 31 % 401, 17), n % 13 FROM generate_series(1, 900) n").await;

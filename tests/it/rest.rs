@@ -1,77 +1,15 @@
-//! REST: the same engine over HTTP, spoken to with plain sockets.
+//! The REST API: SQL, resources, ingestion and errors.
 
-use crate::harness::{Server, run, until};
+use crate::harness::http::request;
+use crate::harness::{TestServer, run, until};
 use serde_json::{Value, json};
-use std::io::{Read, Write};
+use std::io::Write;
 use std::net::TcpStream;
-use std::time::Duration;
-
-/// Status and body of one request.
-pub fn request(server: &Server, method: &str, path: &str, body: Option<&Value>) -> (u16, String) {
-    request_to(&server.http, method, path, body)
-}
-
-/// The same of any server.
-pub fn request_to(address: &str, method: &str, path: &str, body: Option<&Value>) -> (u16, String) {
-    let answer = request_with(address, method, path, &[], body);
-    (answer.status, answer.body)
-}
-
-/// What a server answers.
-pub struct Answer {
-    pub status: u16,
-    head: String,
-    pub body: String,
-}
-
-impl Answer {
-    /// A header, by its name in small letters.
-    pub fn header(&self, name: &str) -> Option<&str> {
-        self.head.lines().filter_map(|line| line.split_once(": ")).find(|(n, _)| n.eq_ignore_ascii_case(name)).map(|(_, value)| value)
-    }
-
-    pub fn json(&self) -> Value {
-        serde_json::from_str(&self.body).unwrap_or_else(|e| panic!("{e}: {}", self.body))
-    }
-}
-
-/// One request with headers of its own.
-pub fn request_with(address: &str, method: &str, path: &str, headers: &[(&str, &str)], body: Option<&Value>) -> Answer {
-    let body = body.map(Value::to_string).unwrap_or_default();
-    let mut socket = TcpStream::connect(address).expect("connects");
-    socket.set_read_timeout(Some(Duration::from_secs(30))).expect("set");
-    let headers: String = headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
-    let head = format!(
-        "{method} {path} HTTP/1.1\r\nhost: eddyline\r\nconnection: close\r\ncontent-type: application/json\r\n{headers}content-length: {}\r\n\r\n",
-        body.len()
-    );
-    socket.write_all(head.as_bytes()).and_then(|()| socket.write_all(body.as_bytes())).expect("sent");
-    let mut answer = Vec::new();
-    socket.read_to_end(&mut answer).expect("received");
-    let text = String::from_utf8_lossy(&answer).into_owned();
-    let (head, rest) = text.split_once("\r\n\r\n").expect("an HTTP answer");
-    let status = head.split_whitespace().nth(1).and_then(|s| s.parse().ok()).expect("a status");
-    let rest = if head.to_ascii_lowercase().contains("transfer-encoding: chunked") { dechunk(rest) } else { rest.to_owned() };
-    Answer { status, head: head.to_owned(), body: rest }
-}
-
-fn dechunk(mut text: &str) -> String {
-    let mut whole = String::new();
-    while let Some((size, rest)) = text.split_once("\r\n") {
-        let size = usize::from_str_radix(size.trim(), 16).expect("a chunk size");
-        if size == 0 {
-            break;
-        }
-        whole.push_str(&rest[..size]);
-        text = &rest[size + 2..];
-    }
-    whole
-}
 
 #[tokio::test]
-async fn who_leaves_ends_his_statement() {
+async fn a_disconnect_cancels_the_statement() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let client = server.connect().await;
     let working = "SELECT count(*) FROM eddy_catalog.sessions WHERE protocol = 'http'";
     for accept in ["application/json", "text/csv"] {
@@ -89,7 +27,7 @@ async fn who_leaves_ends_his_statement() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sql_health_and_metrics() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let client = server.connect().await;
     run(&client, "CREATE TABLE t (id INT PRIMARY KEY, name VARCHAR); INSERT INTO t VALUES (1, 'one'), (2, NULL)").await;
 
@@ -115,7 +53,7 @@ async fn sql_health_and_metrics() {
 }
 
 /// The status and the answer as JSON.
-fn json_of(server: &Server, method: &str, path: &str, body: Option<&Value>) -> (u16, Value) {
+fn json_of(server: &TestServer, method: &str, path: &str, body: Option<&Value>) -> (u16, Value) {
     let (status, text) = request(server, method, path, body);
     (status, serde_json::from_str(&text).unwrap_or_else(|_| if text.is_empty() { Value::Null } else { panic!("no JSON: {text}") }))
 }
@@ -123,7 +61,7 @@ fn json_of(server: &Server, method: &str, path: &str, body: Option<&Value>) -> (
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn resources_rows_and_ingestion() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let columns = json!([{"name": "id", "type": "int", "nullable": false}, {"name": "name", "type": "varchar"}, {"name": "n", "type": "numeric(10,2)"}]);
     let table = json!({"name": "t", "columns": columns, "primary_key": ["id"]});
     let (status, made) = json_of(&server, "POST", "/v1/tables", Some(&table));
@@ -141,7 +79,7 @@ async fn resources_rows_and_ingestion() {
     let (status, told) = json_of(&server, "POST", "/v1/tables/t/rows", Some(&json!([{"id": 4}, {"id": "x"}])));
     assert_eq!((status, &told["error"]["code"]), (400, &json!("22P02")), "{told}");
 
-    // What was acknowledged is seen, in the table and downstream; the row beside the bad one is not there.
+    // Acknowledged rows are visible in the table and downstream. The failed request wrote no row.
     let (_, all) = json_of(&server, "GET", "/v1/tables/t/rows?columns=id", None);
     assert_eq!(all["rows"].as_array().map(Vec::len), Some(3), "{all}");
     let (_, filtered) = json_of(&server, "GET", "/v1/views/v/rows?name=a&columns=k,total", None);
@@ -160,7 +98,7 @@ async fn resources_rows_and_ingestion() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn garbage_gets_an_error_with_a_code() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     for (method, path, body, status) in [
         ("POST", "/v1/sql", json!([]), 400),
         ("POST", "/v1/sql", json!({"sql": 1}), 400),

@@ -1,6 +1,6 @@
 //! Lost replies and a slow link, against a mock of S3.
 
-use crate::harness::{Server, rows, run, value};
+use crate::harness::{TestServer, rows, run, value};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -19,7 +19,7 @@ struct MockS3 {
 }
 
 impl MockS3 {
-    fn server(self: &Arc<Self>, dir: &std::path::Path) -> Server {
+    fn server(self: &Arc<Self>, dir: &std::path::Path) -> TestServer {
         let (listener, mock) = (TcpListener::bind("127.0.0.1:0").expect("a port"), self.clone());
         let url = format!("s3://b?endpoint=http://{}&access_key_id=a&secret_access_key=b", listener.local_addr().expect("an address"));
         std::thread::spawn(move || {
@@ -28,7 +28,7 @@ impl MockS3 {
                 std::thread::spawn(move || mock.serve(&socket));
             }
         });
-        Server::start_with(dir, &["--store-url", &url], &[])
+        TestServer::start_with(dir, &["--store-url", &url], &[])
     }
 
     fn serve(&self, mut socket: &TcpStream) -> Option<()> {

@@ -1,12 +1,12 @@
 //! SERIAL, identity columns and sequences, as Postgres has them.
 
-use crate::harness::{Server, refused, rows, run, value};
+use crate::harness::{TestServer, refused, rows, run, value};
 use std::collections::BTreeSet;
 
 #[tokio::test]
-async fn numbers_are_given_once_and_survive_a_crash() {
+async fn sequence_values_are_unique_across_a_crash() {
     let dir = tempfile::tempdir().expect("a folder");
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let client = server.connect().await;
     run(&client, "CREATE TABLE t (id serial PRIMARY KEY, name text)").await;
     run(&client, "CREATE TABLE always (id bigint GENERATED ALWAYS AS IDENTITY (START 10 INCREMENT 5) PRIMARY KEY, x int)").await;
@@ -40,7 +40,7 @@ async fn numbers_are_given_once_and_survive_a_crash() {
     }
     assert_eq!(given.iter().collect::<BTreeSet<_>>().len(), 200);
     server.kill_hard();
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let client = server.connect().await;
     let next: i64 = value(&client, "SELECT nextval('t_id_seq')").await.parse().expect("a number");
     let last = given.iter().max().expect("some");
@@ -56,7 +56,7 @@ async fn numbers_are_given_once_and_survive_a_crash() {
 #[tokio::test]
 async fn nextval_numbers_rows_in_their_sort_order() {
     let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let client = server.connect().await;
     run(&client, "CREATE SEQUENCE s; CREATE TABLE t (a int PRIMARY KEY); INSERT INTO t VALUES (1), (2), (3)").await;
     assert_eq!(rows(&client, "SELECT nextval('s'), a FROM t ORDER BY -a").await, [["1", "3"], ["2", "2"], ["3", "1"]]);

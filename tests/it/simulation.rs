@@ -1,8 +1,9 @@
-//! The whole cluster in one process and on one thread: meta with Raft, barriers, exchange, store and sessions as they are, over a simulated clock and network and an
-//! object store that fails. Nodes are killed and cut off; clients hold the database to its word (see [`clients`]); when the faults stop, everybody must get on.
+//! Simulates a cluster on one thread: the real Raft, barriers, exchange, store and sessions over a simulated clock, network and object store.
+//! Nodes are killed and partitioned while [`clients`] check invariants. When the faults stop, every client must make progress.
+//! [`storage`] has smaller clusters with more and longer storage faults.
 //!
-//! A seed gives the same faults, and nearly the same history: hash maps of some libraries begin with addresses and the time. `EDDYLINE_SEED=n` runs that one, with `EDDYLINE_TRACE=1` it tells all that happens, with `EDDYLINE_LOG=info` also
-//! what the nodes log; `EDDYLINE_SEEDS=n` runs so many. [`storage`] has smaller worlds with longer and more storage faults.
+//! A seed gives the same faults and nearly the same history: some libraries seed their hash maps with addresses and the time.
+//! `EDDYLINE_SEED=n` runs one seed and `EDDYLINE_SEEDS=n` that many. `EDDYLINE_TRACE=1` prints all events, `EDDYLINE_LOG=info` the nodes' logs.
 
 mod clients;
 mod entropy;
@@ -16,7 +17,7 @@ use crate::harness::nightly;
 use eddyline_env::random::seeded;
 use eddyline_env::simulation::ProcessStatus;
 use eddyline_objects::Objects;
-use history::{History, Phase};
+use history::{SimulationHistory, SimulationPhase};
 use io_faults::IoFaults;
 use nodes::NODES;
 use rand::RngExt;
@@ -26,20 +27,20 @@ use std::sync::Arc;
 use std::time::Duration;
 use turmoil::Sim;
 
-/// Worlds that are quick enough for every day.
+/// Seeds of a quick run.
 const SEEDS: u64 = 5;
-/// How long things fail.
+/// The length of the fault phase.
 const FAULTS: Duration = Duration::from_secs(12);
-/// Without faults, everybody gets something done in this time.
+/// Without faults, every client makes progress within this time.
 const PROGRESS: Duration = Duration::from_secs(60);
 
 thread_local! {
     static ELAPSED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
-    /// The program contains panics; a simulation wants to know.
+    /// The server catches panics, so the simulation records them itself.
     static PANICS: Cell<u32> = const { Cell::new(0) };
 }
 
-/// Time in the simulated world, on the thread that it has.
+/// Simulated time on this thread.
 fn elapsed() -> Duration {
     turmoil::sim_elapsed().unwrap_or_else(|| ELAPSED.get())
 }
@@ -56,8 +57,8 @@ fn step(sim: &mut Sim, limit: Duration, until: &mut dyn FnMut(&mut Sim) -> bool,
     }
 }
 
-/// Makes something fail, or heals it.
-fn hurt(sim: &mut Sim, random: &mut SmallRng, history: &History, faults: &IoFaults) {
+/// Injects or heals a fault.
+fn hurt(sim: &mut Sim, random: &mut SmallRng, history: &SimulationHistory, faults: &IoFaults) {
     let node = NODES[random.random_range(0..NODES.len())].0;
     let other = NODES[random.random_range(0..NODES.len())].0;
     match random.random_range(0..10) {
@@ -89,7 +90,7 @@ fn hurt(sim: &mut Sim, random: &mut SmallRng, history: &History, faults: &IoFaul
     }
 }
 
-fn heal(sim: &mut Sim, history: &History, faults: &IoFaults) {
+fn heal(sim: &mut Sim, history: &SimulationHistory, faults: &IoFaults) {
     faults.resume_all();
     history.note("world", "all ways are open");
     for (a, _) in NODES {
@@ -97,12 +98,12 @@ fn heal(sim: &mut Sim, history: &History, faults: &IoFaults) {
     }
 }
 
-/// Runs a world; its history.
-fn world(seed: u64) -> Arc<History> {
+/// Runs one simulation and returns its history.
+fn world(seed: u64) -> Arc<SimulationHistory> {
     entropy::seed(seed);
     eddyline_env::simulation::enter(elapsed);
-    let (mut random, history) = (seeded(seed), Arc::new(History::default()));
-    // In memory, where there is such a thing: nobody cuts the power of this machine.
+    let (mut random, history) = (seeded(seed), Arc::new(SimulationHistory::default()));
+    // Prefer tmpfs: power loss is not simulated.
     let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("a folder");
     let objects = Objects::open("memory://bucket").expect("a store");
     let mut builder = turmoil::Builder::new();
@@ -120,7 +121,7 @@ fn world(seed: u64) -> Arc<History> {
     let behind = || format!("no progress of {:?}", history.behind());
     let all_are_done = |_: &mut Sim| history.behind().is_empty() && elapsed() > Duration::from_secs(5);
     step(&mut sim, PROGRESS, &mut { all_are_done }, &behind);
-    history.enter(Phase::Faults);
+    history.enter(SimulationPhase::Faults);
     io.enable(true);
     let (end, mut next) = (sim.elapsed() + FAULTS, sim.elapsed());
     let mut faults = |sim: &mut Sim| {
@@ -139,14 +140,14 @@ fn world(seed: u64) -> Arc<History> {
             sim.bounce(name);
         }
     }
-    history.enter(Phase::Calm);
+    history.enter(SimulationPhase::Calm);
     step(&mut sim, PROGRESS, &mut |_| history.behind().is_empty(), &behind);
-    history.enter(Phase::Still);
-    step(&mut sim, PROGRESS, &mut |_| history.phase() == Phase::Over, &behind);
+    history.enter(SimulationPhase::Still);
+    step(&mut sim, PROGRESS, &mut |_| history.phase() == SimulationPhase::Over, &behind);
     history
 }
 
-/// Runs a world on a thread of its own, whose hash maps begin with the seed.
+/// Runs a simulation on a new thread, whose hash maps derive from the seed.
 fn run<T: Send + 'static>(seed: u64, world: fn(u64) -> T) -> T {
     let thread = std::thread::Builder::new().name(format!("seed {seed}")).stack_size(256 << 20);
     let done = thread.spawn(move || {
@@ -182,7 +183,7 @@ fn seeds(quick: u64, all: u64) -> std::ops::Range<u64> {
 }
 
 #[test]
-fn a_cluster_keeps_its_word() {
+fn a_cluster_keeps_its_invariants_under_faults() {
     let seeds = seeds(SEEDS, 300);
     for seed in seeds.clone() {
         let history = run(seed, world);

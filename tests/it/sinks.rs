@@ -1,11 +1,11 @@
-//! Sinks: rows go out, nothing can be read from them, and they come and go like other relations.
+//! Sinks consume rows, cannot be queried, and are created and dropped like other relations.
 
-use crate::harness::{Server, refused, rows, run, until};
+use crate::harness::{TestServer, refused, rows, run, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn blackhole_sinks_take_rows_and_survive_a_kill() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let client = server.connect().await;
     run(&client, "CREATE TABLE t (k INT PRIMARY KEY, v INT)").await;
     run(&client, "CREATE SINK every FROM t WITH (connector = 'blackhole')").await;
@@ -22,7 +22,7 @@ async fn blackhole_sinks_take_rows_and_survive_a_kill() {
     assert!(error.contains("nowhere"), "{error}");
     drop(client);
     server.kill_hard();
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let client = server.connect().await;
     run(&client, "INSERT INTO t VALUES (4, 2)").await;
     until(&client, &taken("every"), |r| r == [["1"]]).await;

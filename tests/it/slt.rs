@@ -1,11 +1,11 @@
 //! SQL scripts (`tests/slt/*.slt`, in the format of sqllogictest), run against the server as a client sees it.
 //!
-//! The expected results are PostgreSQL's: with `EDDYLINE_POSTGRES` (see `postgres.rs`) the same files run against that server, where a materialized view is
+//! The expected results are PostgreSQL's: with `EDDYLINE_POSTGRES` (see `harness/postgres.rs`) the same files run against that server, where a materialized view is
 //! created as a plain view, since both must equal the batch answer. With `BLESS=1` beside it, its answers are written into the files; what differs on
 //! purpose stands in a record of its own with `skipif postgresql`.
 
-use crate::harness::{Server, tell};
-use crate::postgres::Postgres;
+use crate::harness::postgres::PostgresServer;
+use crate::harness::{TestServer, error_text};
 use sqllogictest::{AsyncDB, DBOutput, DefaultColumnType, Runner};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -17,26 +17,26 @@ const SCHEMA: &str = "slt";
 
 /// An error with its SQLSTATE.
 #[derive(Debug)]
-struct Refusal {
+struct StatementError {
     state: Option<String>,
     words: String,
 }
 
-impl std::fmt::Display for Refusal {
+impl std::fmt::Display for StatementError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&self.words)
     }
 }
 
-impl std::error::Error for Refusal {}
+impl std::error::Error for StatementError {}
 
-impl From<tokio_postgres::Error> for Refusal {
+impl From<tokio_postgres::Error> for StatementError {
     fn from(error: tokio_postgres::Error) -> Self {
         let words = match error.as_db_error() {
             Some(e) => format!("[{}] {}", e.code().code(), e.message()),
-            None => tell(&error),
+            None => error_text(&error),
         };
-        Refusal { state: error.code().map(|c| c.code().to_owned()), words }
+        StatementError { state: error.code().map(|c| c.code().to_owned()), words }
     }
 }
 
@@ -46,7 +46,7 @@ struct Session {
 }
 
 impl Session {
-    async fn open(parameters: &str, postgres: bool) -> Result<Self, Refusal> {
+    async fn open(parameters: &str, postgres: bool) -> Result<Self, StatementError> {
         let (client, connection) = tokio_postgres::connect(parameters, NoTls).await?;
         tokio::spawn(async move {
             let _ = connection.await;
@@ -69,10 +69,10 @@ fn letter(of: &Type) -> DefaultColumnType {
 
 #[async_trait::async_trait]
 impl AsyncDB for Session {
-    type Error = Refusal;
+    type Error = StatementError;
     type ColumnType = DefaultColumnType;
 
-    async fn run(&mut self, sql: &str) -> Result<DBOutput<DefaultColumnType>, Refusal> {
+    async fn run(&mut self, sql: &str) -> Result<DBOutput<DefaultColumnType>, StatementError> {
         let sql = if self.postgres { sql.replace("MATERIALIZED VIEW", "VIEW") } else { sql.to_owned() };
         let first = sql.split_whitespace().next().unwrap_or_default().to_ascii_uppercase();
         let returning = sql.to_ascii_uppercase().contains(" RETURNING ");
@@ -106,7 +106,7 @@ impl AsyncDB for Session {
         tokio::time::sleep(time).await;
     }
 
-    fn error_sql_state(error: &Refusal) -> Option<String> {
+    fn error_sql_state(error: &StatementError) -> Option<String> {
         error.state.clone()
     }
 }
@@ -122,7 +122,14 @@ fn files() -> Vec<PathBuf> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn scripts_give_what_postgres_gives() {
-    let reference = if std::env::var_os("EDDYLINE_POSTGRES").is_some() { Postgres::find().await } else { None };
+    if std::env::var_os("EDDYLINE_POSTGRES").is_some() {
+        run_scripts(Some(PostgresServer::start().await)).await;
+    }
+    run_scripts(None).await;
+}
+
+/// Runs the scripts on `reference`, or else each on a new server.
+async fn run_scripts(reference: Option<PostgresServer>) {
     let bless = reference.is_some() && std::env::var_os("BLESS").is_some();
     let only = std::env::var("EDDYLINE_SLT").ok();
     let mut failures = Vec::new();
@@ -133,7 +140,7 @@ async fn scripts_give_what_postgres_gives() {
             continue;
         }
         let dir = tempfile::tempdir().expect("a directory");
-        let server = if reference.is_none() { Some(Server::start(dir.path())) } else { None };
+        let server = if reference.is_none() { Some(TestServer::start(dir.path())) } else { None };
         let parameters = match (&reference, &server) {
             (Some(reference), _) => {
                 reference.connect(SCHEMA).await;

@@ -1,13 +1,13 @@
 //! The order of rows, where an optimizer could take a sort key for constant or sorted.
 //!
 //! Random report queries are compared with PostgreSQL, in order. A quick run compares the first of them with the digests of PostgreSQL's answers in
-//! `sort_orders/digests.txt`; `BLESS=1` with a PostgreSQL at hand (`postgres.rs`) writes that file. A nightly run compares 20,000.
+//! `sort_orders/digests.txt`; `BLESS=1` with a PostgreSQL at hand (`harness/postgres.rs`) writes that file. A nightly run compares 20,000.
 //! `EDDYLINE_SEED=n` or `n..m` chooses others.
 
 mod generator;
 
-use crate::harness::{Server, nightly, rows, run, tell};
-use crate::postgres::Postgres;
+use crate::harness::postgres::PostgresServer;
+use crate::harness::{TestServer, error_text, nightly, rows, run};
 use md5::{Digest, Md5};
 use std::ops::Range;
 use tokio_postgres::{Client, SimpleQueryMessage};
@@ -21,7 +21,7 @@ async fn answer(client: &Client, sql: &str) -> String {
         SimpleQueryMessage::Row(row) => Some((0..row.len()).map(|at| row.get(at).unwrap_or("NULL")).collect::<Vec<_>>().join(",")),
         _ => None,
     };
-    client.simple_query(sql).await.map_or_else(|error| tell(&error), |all| all.iter().filter_map(text).collect::<Vec<_>>().join(" "))
+    client.simple_query(sql).await.map_or_else(|error| error_text(&error), |all| all.iter().filter_map(text).collect::<Vec<_>>().join(" "))
 }
 
 fn digest(answer: &str) -> String {
@@ -34,9 +34,9 @@ fn seeds() -> Range<u64> {
     wanted.split_once("..").map_or_else(|| number(&wanted)..number(&wanted) + 1, |(first, end)| number(first)..number(end))
 }
 
-async fn started(parallelism: &str, setup: &str) -> (Server, Client, tempfile::TempDir) {
+async fn started(parallelism: &str, setup: &str) -> (TestServer, Client, tempfile::TempDir) {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start_with(dir.path(), &["--parallelism", parallelism], &[]);
+    let server = TestServer::start_with(dir.path(), &["--parallelism", parallelism], &[]);
     let client = server.connect().await;
     run(&client, setup).await;
     (server, client, dir)
@@ -47,7 +47,7 @@ async fn random_reports_equal_those_of_postgres_in_order() {
     let tables = generator::tables();
     // Plans differ with the number of partitions.
     let servers = [started("1", &tables).await, started("2", &tables).await, started("5", &tables).await];
-    let postgres = Postgres::find().await;
+    let postgres = PostgresServer::start_if_requested().await;
     let mut reference = None;
     if let Some(postgres) = &postgres {
         let client = postgres.connect("sort_orders").await;

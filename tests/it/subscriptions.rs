@@ -1,7 +1,7 @@
 //! Subscriptions deliver each change once and in order, from the commit that created them.
 
-use crate::cluster::{self, Cluster, Node, insist};
-use crate::harness::{PATIENCE, Server, nightly, refused, rows, run, tell, value};
+use crate::harness::cluster::{self, NodeProcess, TestCluster};
+use crate::harness::{TIMEOUT, TestServer, error_text, nightly, refused, rows, run, run_with_retries, value};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -12,13 +12,13 @@ use tokio_postgres::{Client, NoTls, SimpleQueryMessage, SimpleQueryRow};
 
 /// The rows of a FETCH, without `rw_timestamp`.
 async fn try_fetch(client: &Client, sql: &str) -> Result<Vec<String>, tokio_postgres::Error> {
-    let messages = tokio::time::timeout(PATIENCE, client.simple_query(sql)).await.unwrap_or_else(|_| panic!("{sql} does not return"))?;
+    let messages = tokio::time::timeout(TIMEOUT, client.simple_query(sql)).await.unwrap_or_else(|_| panic!("{sql} does not return"))?;
     let text = |row: &SimpleQueryRow| (0..row.len() - 1).map(|i| row.get(i).unwrap_or("NULL")).collect::<Vec<_>>().join(" ");
     Ok(messages.iter().filter_map(|m| if let SimpleQueryMessage::Row(row) = m { Some(text(row)) } else { None }).collect())
 }
 
 async fn fetch(client: &Client, sql: &str) -> Vec<String> {
-    try_fetch(client, sql).await.unwrap_or_else(|e| panic!("{sql}: {}", tell(&e)))
+    try_fetch(client, sql).await.unwrap_or_else(|e| panic!("{sql}: {}", error_text(&e)))
 }
 
 /// Each statement is a commit.
@@ -41,7 +41,7 @@ const NOW_MS: &str = "SELECT (extract(epoch FROM clock_timestamp()) * 1000)::big
 #[tokio::test]
 async fn a_subscription_begins_with_the_commit_that_created_it() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let client = server.connect().await;
     commit_each(&client, &["CREATE TABLE t (k INT PRIMARY KEY)", "CREATE SUBSCRIPTION s FROM t"]).await;
     commit_each(&client, &["INSERT INTO t VALUES (1)", "INSERT INTO t VALUES (2)", "INSERT INTO t VALUES (3)"]).await;
@@ -52,7 +52,7 @@ async fn a_subscription_begins_with_the_commit_that_created_it() {
     commit_each(&client, &["CREATE TABLE u (k INT PRIMARY KEY)", "INSERT INTO u VALUES (1)"]).await;
     run(&client, "BEGIN; CREATE SUBSCRIPTION in_block FROM u; INSERT INTO u VALUES (2); COMMIT").await;
     server.kill_hard();
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let client = server.connect().await;
     commit_each(&client, &["DELETE FROM t WHERE k = 1", "VACUUM FULL"]).await;
     assert_eq!(changes(&client, "s", "begin()").await, ["1 Insert", "2 Insert", "3 Insert", "1 Delete"]);
@@ -65,7 +65,7 @@ async fn a_subscription_begins_with_the_commit_that_created_it() {
 #[tokio::test]
 async fn a_cursor_begins_at_a_time_after_the_last_commit() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let client = server.connect().await;
     commit_each(&client, &["CREATE TABLE t (k INT PRIMARY KEY)", "CREATE SUBSCRIPTION s FROM t", "INSERT INTO t VALUES (1)"]).await;
     tokio::time::sleep(Duration::from_millis(20)).await;
@@ -79,7 +79,7 @@ async fn a_cursor_begins_at_a_time_after_the_last_commit() {
 #[tokio::test]
 async fn a_commit_without_changes_does_not_hold_back_the_backlog() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let client = server.connect().await;
     commit_each(&client, &["CREATE TABLE t (k INT PRIMARY KEY)", "CREATE MATERIALIZED VIEW v AS SELECT k FROM t WHERE k > 0"]).await;
     run(&client, "CREATE SUBSCRIPTION s FROM v").await;
@@ -101,7 +101,7 @@ async fn a_commit_without_changes_does_not_hold_back_the_backlog() {
 async fn large_commits_survive_timeouts_reconnects_and_compactions() {
     const ROWS: usize = 30_000;
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let client = server.connect().await;
     commit_each(&client, &["CREATE TABLE t (k INT PRIMARY KEY, v TEXT)", "CREATE SUBSCRIPTION s FROM t"]).await;
     run(&client, "DECLARE c SUBSCRIPTION CURSOR FOR s SINCE last").await;
@@ -113,10 +113,10 @@ async fn large_commits_survive_timeouts_reconnects_and_compactions() {
     run(&reader, "DECLARE timed SUBSCRIPTION CURSOR FOR s SINCE begin()").await;
     let mut timeout_ms = 1;
     let all = loop {
-        insist(&reader, &format!("SET statement_timeout = {timeout_ms}")).await;
+        run_with_retries(&reader, &format!("SET statement_timeout = {timeout_ms}")).await;
         match try_fetch(&reader, "FETCH ALL FROM timed").await {
             Ok(all) => break all,
-            Err(error) => assert_eq!(error.code(), Some(&SqlState::QUERY_CANCELED), "{}", tell(&error)),
+            Err(error) => assert_eq!(error.code(), Some(&SqlState::QUERY_CANCELED), "{}", error_text(&error)),
         }
         timeout_ms += timeout_ms / 4 + 1;
     };
@@ -134,7 +134,7 @@ async fn large_commits_survive_timeouts_reconnects_and_compactions() {
 #[tokio::test]
 async fn a_slow_cursor_goes_on_inside_a_commit_that_left_the_shared_buffer() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let client = server.connect().await;
     commit_each(&client, &["CREATE TABLE t (k INT PRIMARY KEY, v TEXT)", "CREATE SUBSCRIPTION s FROM t"]).await;
     commit_each(&client, &["DECLARE slow SUBSCRIPTION CURSOR FOR s", "INSERT INTO t SELECT generate_series(1, 5000)"]).await;
@@ -148,7 +148,7 @@ async fn a_slow_cursor_goes_on_inside_a_commit_that_left_the_shared_buffer() {
 #[tokio::test]
 async fn a_cursor_keeps_its_columns_and_fails_rather_than_skip() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let client = server.connect().await;
     commit_each(&client, &["CREATE TABLE t (k INT PRIMARY KEY, a TEXT, b TEXT)", "CREATE SUBSCRIPTION s FROM t"]).await;
     commit_each(&client, &["DECLARE c SUBSCRIPTION CURSOR FOR s SINCE last", "ALTER TABLE t ADD COLUMN c TEXT"]).await;
@@ -166,8 +166,8 @@ async fn a_cursor_keeps_its_columns_and_fails_rather_than_skip() {
 
 /// What the model test runs on.
 enum Database {
-    Standalone(Option<Server>),
-    Cluster(Cluster, Vec<Option<Node>>),
+    Standalone(Option<TestServer>),
+    Cluster(TestCluster, Vec<Option<NodeProcess>>),
 }
 
 const NODES: [(&str, &str); 5] = [
@@ -181,7 +181,7 @@ const NODES: [(&str, &str); 5] = [
 impl Database {
     fn start_missing(&mut self, dir: &Path) {
         match self {
-            Database::Standalone(server) => *server = Some(Server::start(dir)),
+            Database::Standalone(server) => *server = Some(TestServer::start(dir)),
             Database::Cluster(cluster, nodes) => {
                 for (node, (name, roles)) in nodes.iter_mut().zip(NODES).filter(|(node, _)| node.is_none()) {
                     *node = if roles == "meta" { cluster.start_metas().pop() } else { Some(cluster.start(name, roles)) };
@@ -273,7 +273,7 @@ impl Model {
     /// Takes the outcome of a FETCH. Gives the number of its rows, if it succeeded.
     fn fetched(&mut self, outcome: Result<Vec<String>, tokio_postgres::Error>, is_killed: bool) -> Option<usize> {
         self.acknowledge(outcome.is_ok());
-        let rows = outcome.inspect_err(|e| assert!(is_killed || e.code() == Some(&SqlState::QUERY_CANCELED), "{}", tell(e))).ok()?;
+        let rows = outcome.inspect_err(|e| assert!(is_killed || e.code() == Some(&SqlState::QUERY_CANCELED), "{}", error_text(e))).ok()?;
         let count = rows.len();
         rows.into_iter().for_each(|row| self.receive(row));
         Some(count)
@@ -309,7 +309,7 @@ async fn check_model(mut database: Database, dir: &Path, seed: u64, steps: i32) 
                     // The view does not change.
                     _ => model.commit(-1, -1, Some(-step)),
                 };
-                insist(&writer, &statement).await;
+                run_with_retries(&writer, &statement).await;
             }
             40..58 => {
                 let backlog = model.place.map(|place| model.total() - place);
@@ -329,9 +329,9 @@ async fn check_model(mut database: Database, dir: &Path, seed: u64, steps: i32) 
                 model.fetched(tokio::join!(try_fetch(&reader, &timed), cancel).0, false);
             }
             74..80 => {
-                insist(&reader, "SET statement_timeout = 1").await;
+                run_with_retries(&reader, "SET statement_timeout = 1").await;
                 model.fetched(try_fetch(&reader, &timed).await, false);
-                insist(&reader, "RESET statement_timeout").await;
+                run_with_retries(&reader, "RESET statement_timeout").await;
             }
             80..83 if matches!(database, Database::Standalone(_)) => run(&writer, "VACUUM FULL").await,
             80..83 => {}
@@ -351,11 +351,11 @@ async fn check_model(mut database: Database, dir: &Path, seed: u64, steps: i32) 
         if action >= 83 {
             frontend = random.random_range(0..2);
             reader = database.connect(frontend).await;
-            insist(&reader, declare).await;
+            run_with_retries(&reader, declare).await;
             model.place = None;
         }
     }
-    insist(&writer, &model.commit(0, 0, Some(steps + 1))).await;
+    run_with_retries(&writer, &model.commit(0, 0, Some(steps + 1))).await;
     while model.place != Some(model.total()) {
         let got = model.fetched(try_fetch(&reader, "FETCH ALL FROM c WITH (timeout = '30s')").await, false);
         assert_ne!(got, Some(0), "changes are missing: {:?}", model.pending.front().and_then(BTreeSet::first));
@@ -382,7 +382,7 @@ async fn each_change_comes_once_and_in_order() {
 async fn each_change_comes_once_and_in_order_on_a_cluster() {
     for seed in seeds() {
         let dir = tempfile::tempdir().expect("a directory");
-        let database = Database::Cluster(Cluster::new(dir.path(), 1), NODES.iter().map(|_| None).collect());
+        let database = Database::Cluster(TestCluster::new(dir.path(), 1), NODES.iter().map(|_| None).collect());
         check_model(database, dir.path(), seed, 150).await;
     }
 }

@@ -1,6 +1,6 @@
-//! TLS with clients, and logins that are bound to it.
+//! TLS for clients, with SCRAM channel binding.
 
-use crate::harness::{Server, program, run, tell, value};
+use crate::harness::{TestServer, error_text, program, run, value};
 use eddyline::trust::Trust;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use std::io;
@@ -15,7 +15,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::ServerName;
 
-/// Writes a certificate for this machine, its key, and that of a new authority, whose file it gives.
+/// Writes a local certificate, its key and a new CA certificate. Returns the path of the last.
 fn certify(dir: &Path, authority: &str) -> PathBuf {
     let authority_key = KeyPair::generate().expect("a key");
     let mut params = CertificateParams::default();
@@ -34,22 +34,22 @@ fn trust(authority: &Path) -> Trust {
     Trust::of(authority).expect("an authority")
 }
 
-async fn connect(server: &Server, trust: Trust) -> Result<Client, String> {
+async fn connect(server: &TestServer, trust: Trust) -> Result<Client, String> {
     let mut config: tokio_postgres::Config = format!("postgres://root:pencil@{}/dev", server.pg).parse().expect("a URL");
-    let (client, connection) = config.ssl_mode(SslMode::Require).connect(trust).await.map_err(|e| tell(&e))?;
+    let (client, connection) = config.ssl_mode(SslMode::Require).connect(trust).await.map_err(|e| error_text(&e))?;
     tokio::spawn(connection);
     Ok(client)
 }
 
 /// Asks over HTTPS whether the server is alive.
-async fn https(server: &Server, authority: &Path) -> io::Result<String> {
+async fn https(server: &TestServer, authority: &Path) -> io::Result<String> {
     let roots = eddyline_rpc::pem::authorities(authority).expect("an authority");
     let config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
     let stream = TcpStream::connect(&server.http).await?;
     let mut stream = TlsConnector::from(Arc::new(config)).connect(ServerName::try_from("localhost").expect("a name"), stream).await?;
     stream.write_all(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").await?;
     let mut answer = String::new();
-    // The server need not say goodbye.
+    // The server may close without `close_notify`.
     let _ = stream.read_to_string(&mut answer).await;
     Ok(answer)
 }
@@ -59,8 +59,8 @@ async fn clients_see_the_certificate_and_bind_their_login_to_it() {
     let (dir, files) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
     let authority = certify(files.path(), "ca.pem");
     let file = |name: &str| files.path().join(name).display().to_string();
-    let server = Server::start_with(dir.path(), &["--tls-cert", &file("cert.pem"), "--tls-key", &file("key.pem")], &[]);
-    // Without TLS, too: who wants it says so.
+    let server = TestServer::start_with(dir.path(), &["--tls-cert", &file("cert.pem"), "--tls-key", &file("key.pem")], &[]);
+    // TLS is optional for clients.
     let plain = server.connect().await;
     run(&plain, "CREATE TABLE t (k INT PRIMARY KEY, s TEXT); INSERT INTO t SELECT g, repeat('x', 1000) FROM generate_series(1, 5000) g")
         .await;
@@ -68,7 +68,7 @@ async fn clients_see_the_certificate_and_bind_their_login_to_it() {
     let client = connect(&server, trust(&authority)).await.expect("TLS, and the right password");
     assert_eq!(value(&client, "SELECT count(*) FROM t").await, "5000");
     assert_eq!(client.query("SELECT k, s FROM t", &[]).await.expect("megabytes").len(), 5000);
-    // Somebody in between who passes the login on shows another certificate.
+    // A man in the middle presents another certificate, so channel binding fails.
     let refused = connect(&server, trust(&authority).bound_to(|_| Some(vec![7; 48]))).await.map(drop).expect_err("another certificate");
     assert!(refused.starts_with("[08P01]"), "{refused}");
     assert!(https(&server, &authority).await.expect("HTTPS").starts_with("HTTP/1.1 200"));
@@ -82,19 +82,19 @@ async fn clients_see_the_certificate_and_bind_their_login_to_it() {
     assert!(String::from_utf8_lossy(&answer.stdout).contains("42"), "{answer:?}");
     assert!(!shell(&files.path().join("nowhere.pem")).status.success());
 
-    // Other files: the next clients see them, and who is there stays.
+    // Rotated certificates apply to new connections; open ones continue.
     let other = certify(files.path(), "other.pem");
     tokio::time::sleep(Duration::from_millis(1100)).await;
     connect(&server, trust(&other)).await.expect("the new certificate");
     assert!(connect(&server, trust(&authority)).await.is_err(), "the old one");
     assert!(https(&server, &other).await.expect("HTTPS").starts_with("HTTP/1.1 200"));
     assert_eq!(value(&client, "SELECT count(*) FROM t").await, "5000");
-    // What cannot be read changes nothing.
+    // An unreadable certificate is ignored.
     std::fs::write(files.path().join("key.pem"), "nonsense").expect("written");
     tokio::time::sleep(Duration::from_millis(1100)).await;
     connect(&server, trust(&other)).await.expect("the certificate before");
 
-    // What is sent ahead of the encryption may be from anybody.
+    // Plaintext sent before the handshake is unauthenticated.
     let mut stream = TcpStream::connect(&server.pg).await.expect("connects");
     stream.write_all(&[0, 0, 0, 8, 4, 210, 22, 47, b'Q', 0, 0, 0, 5, 0]).await.expect("sent");
     let mut answer = Vec::new();
@@ -103,12 +103,12 @@ async fn clients_see_the_certificate_and_bind_their_login_to_it() {
 }
 
 #[tokio::test]
-async fn clients_may_have_to_show_one() {
+async fn client_certificates_can_be_required() {
     let (dir, files) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
     let authority = certify(files.path(), "ca.pem");
     let file = |name: &str| files.path().join(name).display().to_string();
     let flags = ["--tls-cert", &file("cert.pem"), "--tls-key", &file("key.pem"), "--tls-client-ca", &file("ca.pem")];
-    let server = Server::start_with(dir.path(), &flags, &[]);
+    let server = TestServer::start_with(dir.path(), &flags, &[]);
     assert!(connect(&server, trust(&authority)).await.is_err(), "without a certificate");
     assert!(!https(&server, &authority).await.is_ok_and(|answer| answer.contains("200")), "over HTTP neither");
     let refused = tokio_postgres::connect(&format!("postgres://root@{}/dev?sslmode=disable", server.pg), NoTls).await.map(drop);

@@ -1,11 +1,11 @@
-//! Tokens over HTTP; what holds for users later or for a while: limits, default privileges, SET ROLE.
+//! HTTP tokens, user limits, default privileges and SET ROLE.
 
-use crate::harness::{Server, refused, rows, run, value};
+use crate::harness::{TestServer, refused, rows, run, value};
 use crate::passwords::{login, send};
 use std::time::Duration;
 
 /// Status and body of a query over HTTP with a token.
-async fn with_token(server: &Server, token: &str, sql: &str) -> (String, String) {
+async fn with_token(server: &TestServer, token: &str, sql: &str) -> (String, String) {
     let body = serde_json::json!({ "sql": sql }).to_string();
     let answer = send(server, "/v1/sql", &format!("Authorization: Bearer {token}\r\n"), &body).await;
     let (head, body) = answer.split_once("\r\n\r\n").expect("a body");
@@ -13,9 +13,9 @@ async fn with_token(server: &Server, token: &str, sql: &str) -> (String, String)
 }
 
 #[tokio::test]
-async fn tokens_stand_for_their_users() {
+async fn tokens_authenticate_as_their_users() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start_with(dir.path(), &["--root-password", "root"], &[]);
+    let server = TestServer::start_with(dir.path(), &["--root-password", "root"], &[]);
     let root = login(&server, "root", "root").await.expect("root");
     run(&root, "CREATE USER ann PASSWORD 'ann'").await;
     run(&root, "CREATE TABLE t (k INT PRIMARY KEY)").await;
@@ -27,7 +27,7 @@ async fn tokens_stand_for_their_users() {
     assert_eq!(with_token(&server, &token, "SELECT * FROM t").await.0, "403");
     run(&root, "GRANT SELECT ON t TO ann").await;
     assert_eq!(with_token(&server, &token, "SELECT * FROM t").await.0, "200");
-    // Each token of one's own, and those of others for superusers.
+    // Users see their own tokens, superusers all.
     assert_eq!(refused(&ann, "CREATE TOKEN board").await.0, "42710");
     assert_eq!(refused(&ann, "CREATE TOKEN hers FOR root").await.0, "42501");
     assert_eq!(refused(&ann, "CREATE TOKEN x VALID UNTIL 'never'").await.0, "22007");
@@ -48,7 +48,7 @@ async fn tokens_stand_for_their_users() {
     // They outlive a restart and a new password, but neither DROP TOKEN nor their user.
     run(&ann, "ALTER USER ann PASSWORD 'new'").await;
     assert_eq!(server.stop(), Some(0));
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let root = login(&server, "root", "root").await.expect("root");
     assert_eq!(with_token(&server, &token, "SELECT 1").await.0, "200");
     run(&root, "DROP TOKEN board").await;
@@ -63,7 +63,7 @@ async fn tokens_stand_for_their_users() {
 #[tokio::test]
 async fn users_have_limits() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start_with(dir.path(), &["--root-password", "root"], &[]);
+    let server = TestServer::start_with(dir.path(), &["--root-password", "root"], &[]);
     let root = login(&server, "root", "root").await.expect("root");
     run(&root, "CREATE USER ann PASSWORD 'ann' CONNECTION LIMIT 2 VALID UNTIL '2100-01-01'").await;
     let shown = "SELECT rolconnlimit, rolvaliduntil FROM pg_roles WHERE rolname = 'ann'";
@@ -94,9 +94,9 @@ async fn users_have_limits() {
 }
 
 #[tokio::test]
-async fn rights_on_what_is_made_later() {
+async fn default_privileges_apply_to_new_objects() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start_with(dir.path(), &["--root-password", "root"], &[]);
+    let server = TestServer::start_with(dir.path(), &["--root-password", "root"], &[]);
     let root = login(&server, "root", "root").await.expect("root");
     for sql in [
         "CREATE USER ann PASSWORD 'ann'",
@@ -139,7 +139,7 @@ async fn rights_on_what_is_made_later() {
     assert_eq!(refused(&bob, "ALTER DEFAULT PRIVILEGES FOR ROLE ann GRANT SELECT ON TABLES TO bob").await.0, "42501");
     assert_eq!(refused(&root, "ALTER DEFAULT PRIVILEGES GRANT EXECUTE ON TABLES TO bob").await.0, "0LP01");
     assert_eq!(refused(&root, "ALTER DEFAULT PRIVILEGES IN SCHEMA nowhere GRANT SELECT ON TABLES TO bob").await.0, "3F000");
-    // What is taken back leaves nothing behind, and so do roles and schemas that are dropped.
+    // Revoking a default privilege, or dropping its role or schema, removes its entry.
     run(&root, "ALTER DEFAULT PRIVILEGES REVOKE ALL ON TABLES FROM bob").await;
     run(&root, "ALTER DEFAULT PRIVILEGES FOR ROLE ann GRANT ALL ON FUNCTIONS TO PUBLIC").await;
     assert_eq!(value(&root, "SELECT count(*) FROM pg_default_acl").await, "1");
@@ -148,9 +148,9 @@ async fn rights_on_what_is_made_later() {
 }
 
 #[tokio::test]
-async fn a_session_can_take_the_rights_of_a_role() {
+async fn set_role_switches_privileges() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start_with(dir.path(), &["--root-password", "root"], &[]);
+    let server = TestServer::start_with(dir.path(), &["--root-password", "root"], &[]);
     let root = login(&server, "root", "root").await.expect("root");
     for sql in [
         "CREATE USER ann PASSWORD 'ann'",
@@ -183,13 +183,13 @@ async fn a_session_can_take_the_rights_of_a_role() {
     assert_eq!(refused(&ann, users).await.0, "42501");
     assert_eq!(rows(&ann, users).await, [["ann", "ann"]]);
     assert_eq!(refused(&ann, "SET ROLE nobody").await.0, "42704");
-    // A role that is taken away can only be given up.
+    // After its role is revoked, a session can only reset it.
     run(&ann, "SET ROLE readers").await;
     run(&root, "REVOKE readers FROM ann").await;
     assert_eq!(refused(&ann, "SELECT * FROM theirs").await.0, "42501");
     run(&ann, "SET ROLE NONE").await;
     run(&ann, "SELECT * FROM hers").await;
-    // Superusers can be anybody.
+    // Superusers may set any role.
     run(&root, "SET ROLE ann").await;
     assert_eq!(refused(&root, "SELECT * FROM theirs").await.0, "42501");
     assert_eq!(refused(&root, "CREATE USER x").await.0, "42501");

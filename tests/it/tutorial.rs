@@ -1,6 +1,6 @@
 //! The tutorial of the README, verbatim.
 
-use crate::harness::{Server, rows, run, until};
+use crate::harness::{TestServer, rows, run, until};
 
 /// The statements between the README's first `sql` fence and its end.
 fn readme_statements() -> Vec<String> {
@@ -14,7 +14,7 @@ async fn counts_grow_and_survive_a_restart() {
     let statements = readme_statements();
     let [source, view, select] = statements.as_slice() else { panic!("three statements, not {statements:?}") };
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let client = server.connect().await;
     run(&client, source).await;
     run(&client, view).await;
@@ -29,7 +29,7 @@ async fn counts_grow_and_survive_a_restart() {
     assert!(visits(&durable) >= visits(&second));
     server.kill_hard();
 
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let client = server.connect().await;
     let after = rows(&client, select).await;
     assert!(visits(&after) >= visits(&durable), "{after:?} after {durable:?}");

@@ -1,6 +1,6 @@
 //! Every type as value, key and state of every operator, with no row, a few and many, over a crash.
 
-use crate::harness::{Server, rows, run, value};
+use crate::harness::{TestServer, rows, run, value};
 use std::collections::BTreeMap;
 
 /// Type, whether it has an order, and an expression of `i` for its values.
@@ -62,7 +62,7 @@ fn relations(number: usize, of: &str, ordered: bool) -> (Vec<String>, Vec<(Strin
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_type_survives_everywhere() {
     let dir = tempfile::tempdir().expect("a directory");
-    let mut server = Server::start(dir.path());
+    let mut server = TestServer::start(dir.path());
     let mut client = server.connect().await;
     let mut views = Vec::new();
     for (number, (of, ordered, _)) in TYPES.iter().enumerate() {
@@ -96,9 +96,9 @@ async fn every_type_survives_everywhere() {
             before.insert(name.clone(), view);
         }
         server.kill_hard();
-        server = Server::start(dir.path());
+        server = TestServer::start(dir.path());
         client = server.connect().await;
-        // A job that panics while it loads its state would be tried again, and might be lucky.
+        // A job that panics while loading its state is retried, which could hide the panic.
         assert_eq!(value(&client, "SELECT count(*) FROM eddy_catalog.jobs WHERE reason IS NOT NULL").await, "0");
         for (name, view) in &before {
             let mut after = rows(&client, &format!("SELECT * FROM {name}")).await;

@@ -1,10 +1,10 @@
-//! A data directory that an earlier version wrote opens, answers the same, and goes on.
+//! Data directories of earlier versions open, give the same answers and accept new writes.
 //!
 //! `tests/upgrade/data` was written by the version of 2026-12-17 with `setup.sql` beside it and a kill -9; `answers.txt` is what PostgreSQL gives for the same statements.
-//! `releases/` and `views/` hold one directory per release, written the same way; their `expected.txt` answers their `check.sql`.
+//! The other folders hold one directory per release or codec version, written the same way; their `expected.txt` answers their `check.sql`.
 //! When the format of anything stored changes, add a directory of the version before; never write these again.
 
-use crate::harness::{Server, program, refused, rows, run, until, value};
+use crate::harness::{TestServer, refused, rows, run, standalone, until, value};
 use std::path::{Path, PathBuf};
 
 const VIEWS: [&str; 11] = ["groups", "joined", "ranked", "listed", "texts", "numbers", "times", "arrays", "without", "top", "counted"];
@@ -28,7 +28,7 @@ async fn upgrade_from_an_older_version() {
     let dir = tempfile::tempdir().expect("a folder");
     copy(&stored.join("data"), dir.path());
 
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let client = server.connect().await;
     let mut answers = String::new();
     for view in ["a", "e", "named"].iter().chain(&VIEWS) {
@@ -36,9 +36,6 @@ async fn upgrade_from_an_older_version() {
         let mut lines: Vec<String> = rows(&client, &format!("SELECT * FROM \"{view}\"")).await.iter().map(|r| r.join("|")).collect();
         lines.sort();
         lines.iter().for_each(|line| answers += &format!("{line}\n"));
-    }
-    if std::env::var_os("BLESS").is_some() {
-        return std::fs::write(stored.join("answers.txt"), answers).expect("written");
     }
     for (now, before) in answers.lines().zip(expected.lines()) {
         assert_eq!(now, before);
@@ -55,7 +52,7 @@ async fn upgrade_from_an_older_version() {
     server.kill_hard();
 
     // What this version has written over it is read again, too.
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let client = server.connect().await;
     assert_eq!(value(&client, "SELECT count(*) FROM a").await, "236");
     run(&client, "DROP SINK nowhere; DROP MATERIALIZED VIEW groups").await;
@@ -72,7 +69,7 @@ fn copy_of(path: &str) -> tempfile::TempDir {
 }
 
 /// Runs a suite's `check.sql` and compares the output as `psql -qAt` prints it.
-async fn check(server: &Server, suite: &str, release: &str) {
+async fn check(server: &TestServer, suite: &str, release: &str) {
     let read = |file: &str| std::fs::read_to_string(golden(suite).join(file)).expect("a file of the suite");
     let (client, mut output) = (server.connect().await, String::new());
     for sql in read("check.sql").lines().chain(["VERIFY STORE"]) {
@@ -84,50 +81,57 @@ async fn check(server: &Server, suite: &str, release: &str) {
 
 #[tokio::test]
 async fn the_data_of_every_release_opens_and_its_views_follow_new_writes() {
-    for release in ["7d7718c", "b363a0d", "codec-11"] {
+    for release in ["7d7718c", "b363a0d", "codec-11", "cabf067"] {
         let dir = copy_of(&format!("releases/{release}"));
-        check(&Server::start(dir.path()), "releases", release).await;
-        let server = Server::start(dir.path());
+        check(&TestServer::start(dir.path()), "releases", release).await;
+        let server = TestServer::start(dir.path());
         let client = server.connect().await;
         run(&client, "VACUUM FULL").await;
         assert_eq!(rows(&client, "SELECT count(*), sum(free) FROM sales").await, [["3", "4.25"]], "{release}");
     }
 }
 
+/// Constraints, watermarks, history, temporal joins and vector indexes. The expected answers are the release's own.
+#[tokio::test]
+async fn the_features_of_release_cabf067_keep_their_state() {
+    let dir = copy_of("features/cabf067");
+    check(&TestServer::start(dir.path()), "features", "cabf067").await;
+}
+
 #[tokio::test]
 async fn declared_types_and_the_zone_of_a_view_are_stored() {
     let dir = copy_of("types/codec-12");
-    check(&Server::start(dir.path()), "types", "codec-12").await;
+    check(&TestServer::start(dir.path()), "types", "codec-12").await;
 }
 
 #[tokio::test]
 async fn watermarks_open_windows_and_timers_are_stored() {
     let dir = copy_of("time/codec-13");
-    check(&Server::start(dir.path()), "time", "codec-13").await;
+    check(&TestServer::start(dir.path()), "time", "codec-13").await;
 }
 
 #[tokio::test]
-async fn captured_tables_and_their_positions_are_stored() {
+async fn cdc_tables_and_their_positions_are_stored() {
     let dir = copy_of("capture/codec-14");
-    check(&Server::start(dir.path()), "capture", "codec-14").await;
+    check(&TestServer::start(dir.path()), "capture", "codec-14").await;
 }
 
 #[tokio::test]
 async fn constraints_and_databases_are_stored_and_an_open_transaction_is_not() {
     let dir = copy_of("constraints/codec-15");
-    check(&Server::start(dir.path()), "constraints", "codec-15").await;
+    check(&TestServer::start(dir.path()), "constraints", "codec-15").await;
 }
 
 #[tokio::test]
 async fn packed_blocks_index_joins_and_shared_values_are_stored() {
     let dir = copy_of("sharing/codec-16");
-    check(&Server::start(dir.path()), "sharing", "codec-16").await;
+    check(&TestServer::start(dir.path()), "sharing", "codec-16").await;
 }
 
 #[tokio::test]
 async fn vector_indexes_embeddings_and_histories_are_stored() {
     let dir = copy_of("models/codec-16");
-    check(&Server::start(dir.path()), "models", "codec-16").await;
+    check(&TestServer::start(dir.path()), "models", "codec-16").await;
 }
 
 #[tokio::test]
@@ -135,7 +139,7 @@ async fn databases_keep_their_privileges_and_cursors_their_positions() {
     // Codec 16 stored a cursor's position only between commits.
     for (release, unread) in [("codec-16", 2), ("codec-17", 1)] {
         let dir = copy_of(&format!("privileges/{release}"));
-        let server = Server::start(dir.path());
+        let server = TestServer::start(dir.path());
         check(&server, "privileges", release).await;
         let client = server.connect().await;
         run(&client, "DECLARE reader SUBSCRIPTION CURSOR FOR changes SINCE last").await;
@@ -151,7 +155,7 @@ async fn the_backups_of_every_release_restore() {
     for release in ["b363a0d-backup", "codec-11"] {
         let dir = tempfile::tempdir().expect("a folder");
         copy(&golden(&format!("releases/{release}/store")), &dir.path().join("store"));
-        check(&Server::start_with(dir.path(), &["--restore", "golden"], &[]), "releases", release).await;
+        check(&TestServer::start_with(dir.path(), &["--restore", "golden"], &[]), "releases", release).await;
     }
 }
 
@@ -160,7 +164,7 @@ async fn the_backups_of_every_release_restore() {
 async fn an_upgrade_keeps_offsets_and_repairs_defaults() {
     for release in ["7d7718c", "b363a0d"] {
         let dir = copy_of(&format!("views/{release}"));
-        let server = Server::start(dir.path());
+        let server = TestServer::start(dir.path());
         let client = server.connect().await;
         until(&client, "SELECT sum(kinds), (SELECT count(*) FROM loaded) FROM sums", |rows| rows == [["8", "8"]]).await;
         check(&server, "views", release).await;
@@ -171,11 +175,11 @@ async fn an_upgrade_keeps_offsets_and_repairs_defaults() {
 #[tokio::test]
 async fn a_migration_survives_a_crash_at_each_of_its_log_writes() {
     let crashes = (2..=10).map(async |write| {
-        let (dir, mut command) = (copy_of("releases/7d7718c"), program());
-        command.args(["--pg-listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0", "--log", "off", "--data-dir"]).arg(dir.path());
-        command.env("EDDYLINE_FAILPOINTS", format!("meta.before_write=exit({write})"));
+        let dir = copy_of("releases/7d7718c");
+        let mut command = standalone(dir.path());
+        command.args(["--log", "off"]).env("EDDYLINE_FAILPOINTS", format!("meta.before_write=exit({write})"));
         assert!(!command.status().expect("the binary starts").success());
-        check(&Server::start(dir.path()), "releases", &format!("crash at write {write}")).await;
+        check(&TestServer::start(dir.path()), "releases", &format!("crash at write {write}")).await;
     });
     futures::future::join_all(crashes).await;
 }
@@ -189,7 +193,7 @@ async fn a_file_of_a_newer_release_is_not_called_damaged() {
         bytes[version] += 100;
         std::fs::write(file.path(), bytes).expect("written");
     }
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let message = refused(&server.connect().await, "SELECT * FROM shops").await.1;
     assert!(message.contains("newer release") && !message.contains("damaged"), "{message}");
 }

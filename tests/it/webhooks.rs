@@ -1,19 +1,19 @@
-//! Webhooks out of one table and into another: signed, in order, again after failures, and told apart by their ids.
+//! An HTTP sink into a webhook table: requests are signed, ordered, retried and identified by ID.
 
-use crate::harness::{Server, refused, rows, run, until};
+use crate::harness::{TestServer, refused, rows, run, until};
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 
-/// What a receiver noted: id and body of each request.
-type Notes = Arc<Mutex<Vec<(String, String)>>>;
+/// The ID and body of each request.
+type ReceivedRequests = Arc<Mutex<Vec<(String, String)>>>;
 
 /// A receiver that fails every third request after it has taken it.
-pub fn receiver() -> (String, Notes) {
+pub fn receiver() -> (String, ReceivedRequests) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let url = format!("http://{}/in", listener.local_addr().expect("an address"));
-    let notes = Notes::default();
+    let notes = ReceivedRequests::default();
     let taken = notes.clone();
     std::thread::spawn(move || {
         for connection in listener.incoming().flatten() {
@@ -24,7 +24,7 @@ pub fn receiver() -> (String, Notes) {
     (url, notes)
 }
 
-fn serve(connection: TcpStream, taken: &Notes) {
+fn serve(connection: TcpStream, taken: &ReceivedRequests) {
     let mut reader = BufReader::new(connection);
     loop {
         let (mut length, mut id) = (0, String::new());
@@ -57,7 +57,7 @@ fn serve(connection: TcpStream, taken: &Notes) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rows_go_from_table_to_table_over_http() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path());
+    let server = TestServer::start(dir.path());
     let client = server.connect().await;
     run(&client, "CREATE SECRET hook AS 'whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw'").await;
     run(&client, "CREATE TABLE out (id INT, note VARCHAR) APPEND ONLY").await;
@@ -80,14 +80,14 @@ async fn rows_go_from_table_to_table_over_http() {
     until(&client, "SELECT count(*), sum(len), max(id) FROM arrived", |r| r == [["30", "465", "30"]]).await;
     let status = "SELECT name, status, backlog, last_error LIKE '%401%' FROM eddy_catalog.sinks WHERE name = 'unsigned'";
     until(&client, status, |r| r == [["unsigned", "retrying", "30", "t"]]).await;
-    // What is repeated has the id that it had.
+    // A retry keeps its ID.
     until(&client, "SELECT backlog FROM eddy_catalog.sinks WHERE name = 'told'", |r| r == [["0"]]).await;
     let notes = notes.lock().expect("no panic").clone();
     assert!(notes.len() > 30, "some came twice");
     let distinct: BTreeSet<_> = notes.iter().collect();
     let ids: BTreeSet<_> = notes.iter().map(|(id, _)| id).collect();
     assert_eq!((distinct.len(), ids.len()), (30, 30));
-    // The receiver was wrong about its signature, not the sink: other options, no new sink.
+    // A signature mismatch is fixed by altering options, without recreating the sink.
     run(&client, "ALTER SINK unsigned SET (signature.secret = SECRET hook)").await;
     until(&client, "SELECT sum(backlog) FROM eddy_catalog.sinks", |r| r == [["0"]]).await;
     assert_eq!(rows(&client, "SELECT count(*) FROM arrived").await, [["30"]]);

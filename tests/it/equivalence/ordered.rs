@@ -1,9 +1,9 @@
 //! Random queries over rows in order: first rows, ranks, window functions, aggregates with an order, grouping sets, elements of lists.
-//! Every order ends with all columns, so that equal rows only are left to chance.
+//! Every ordering ends with all columns, so only identical rows are tied.
 
-use super::generator::{Columns, Generator, Relation, Type};
+use super::generator::{InputRelation, TypedColumns, ValueKind, ViewGenerator};
 
-impl Generator {
+impl ViewGenerator {
     /// `a DESC NULLS LAST`.
     fn sorted(&mut self, column: &str) -> String {
         let direction = *self.pick(&["", " DESC"]);
@@ -11,21 +11,21 @@ impl Generator {
         format!("{column}{direction}{nulls}")
     }
 
-    /// An order that tells all rows apart.
-    fn total(&mut self, input: &Relation) -> String {
+    /// A total order.
+    fn total(&mut self, input: &InputRelation) -> String {
         let first = self.pick(&input.columns).0.clone();
         let mut all = vec![self.sorted(&first)];
         all.extend(input.columns.iter().filter(|(n, _)| *n != first).map(|(n, _)| n.clone()));
         all.join(", ")
     }
 
-    fn some_columns(&mut self, input: &Relation) -> Columns {
+    fn some_columns(&mut self, input: &InputRelation) -> TypedColumns {
         let from = self.below(input.columns.len());
         input.columns[from..].iter().take(3).cloned().collect()
     }
 
     /// Any of them.
-    pub fn ordered(&mut self, inputs: &[Relation]) -> (String, Columns) {
+    pub fn ordered(&mut self, inputs: &[InputRelation]) -> (String, TypedColumns) {
         let input = self.pick(inputs).clone();
         match self.below(9) {
             0 => self.first_rows(&input),
@@ -38,7 +38,7 @@ impl Generator {
         }
     }
 
-    fn first_rows(&mut self, input: &Relation) -> (String, Columns) {
+    fn first_rows(&mut self, input: &InputRelation) -> (String, TypedColumns) {
         let columns = self.some_columns(input);
         let names: Vec<&str> = columns.iter().map(|(n, _)| n.as_str()).collect();
         let filter = if self.chance(30) { format!(" WHERE {}", self.predicate(&input.columns, "", 1)) } else { String::new() };
@@ -57,7 +57,7 @@ impl Generator {
         (format!("SELECT {} FROM {}{filter} ORDER BY {end}", names.join(", "), input.name), columns)
     }
 
-    fn distinct_on(&mut self, input: &Relation) -> (String, Columns) {
+    fn distinct_on(&mut self, input: &InputRelation) -> (String, TypedColumns) {
         let on = self.pick(&input.columns).0.clone();
         let columns = self.some_columns(input);
         let names: Vec<&str> = columns.iter().map(|(n, _)| n.as_str()).collect();
@@ -65,11 +65,11 @@ impl Generator {
         (format!("SELECT DISTINCT ON ({on}) {} FROM {} ORDER BY {on}, {order}", names.join(", "), input.name), columns)
     }
 
-    fn partition(&mut self, input: &Relation) -> String {
+    fn partition(&mut self, input: &InputRelation) -> String {
         if self.chance(75) { format!("PARTITION BY {} ", self.pick(&input.columns).0) } else { String::new() }
     }
 
-    fn ranks(&mut self, input: &Relation) -> (String, Columns) {
+    fn ranks(&mut self, input: &InputRelation) -> (String, TypedColumns) {
         let mut columns = self.some_columns(input);
         let names: Vec<&str> = columns.iter().map(|(n, _)| n.as_str()).collect();
         let partition = self.partition(input);
@@ -89,13 +89,13 @@ impl Generator {
         let shown = if self.chance(50) { ", r" } else { "" };
         let query = format!("SELECT {}{shown} FROM ({inner}) ranked WHERE {condition}", names.join(", "));
         if !shown.is_empty() {
-            columns.push(("r".into(), Type::Int));
+            columns.push(("r".into(), ValueKind::Int));
         }
         // A view over a view may have such a column already.
         if input.columns.iter().any(|(n, _)| n == "r") { self.windows(input) } else { (query, columns) }
     }
 
-    fn windows(&mut self, input: &Relation) -> (String, Columns) {
+    fn windows(&mut self, input: &InputRelation) -> (String, TypedColumns) {
         let mut columns = Vec::new();
         let mut items = Vec::new();
         for (i, (name, of)) in self.some_columns(input).into_iter().enumerate() {
@@ -112,19 +112,19 @@ impl Generator {
                 (of, name)
             };
             let (call, of, framed) = match self.below(14) {
-                0 => ("row_number()".to_owned(), Type::Int, false),
-                1 => ("rank()".into(), Type::Int, false),
-                2 => ("dense_rank()".into(), Type::Int, false),
+                0 => ("row_number()".to_owned(), ValueKind::Int, false),
+                1 => ("rank()".into(), ValueKind::Int, false),
+                2 => ("dense_rank()".into(), ValueKind::Int, false),
                 3 => (format!("lag({any})"), of_any, false),
                 4 => (format!("lead({any}, 2)"), of_any, false),
                 5 => (format!("first_value({any})"), of_any, true),
                 6 => (format!("last_value({any})"), of_any, true),
                 7 => (format!("nth_value({any}, 2)"), of_any, true),
-                8 => ("count(*)".into(), Type::Int, true),
-                9 => (format!("min({number})"), Type::Int, true),
-                10 => (format!("max({number})"), Type::Int, true),
-                11 => ("ntile(3)".into(), Type::Int, false),
-                _ => (format!("sum({number})"), Type::Int, true),
+                8 => ("count(*)".into(), ValueKind::Int, true),
+                9 => (format!("min({number})"), ValueKind::Int, true),
+                10 => (format!("max({number})"), ValueKind::Int, true),
+                11 => ("ntile(3)".into(), ValueKind::Int, false),
+                _ => (format!("sum({number})"), ValueKind::Int, true),
             };
             let frames = [
                 "",
@@ -146,7 +146,7 @@ impl Generator {
         (format!("SELECT {} FROM {}", items.join(", "), input.name), columns)
     }
 
-    fn grouping_sets(&mut self, input: &Relation) -> (String, Columns) {
+    fn grouping_sets(&mut self, input: &InputRelation) -> (String, TypedColumns) {
         let ((a, of_a), (b, of_b)) = (self.pick(&input.columns).clone(), self.pick(&input.columns).clone());
         if a == b {
             return self.ordered_aggregates(input);
@@ -165,11 +165,11 @@ impl Generator {
             "SELECT {a} AS c0, {b} AS c1, count(*) AS c2, {call}({number}) AS c3, grouping({a}, {b}) AS c4 FROM {}{filter} GROUP BY {sets}",
             input.name
         );
-        let numbers = (2..5).map(|i| (format!("c{i}"), Type::Int));
+        let numbers = (2..5).map(|i| (format!("c{i}"), ValueKind::Int));
         (query, [("c0".to_owned(), of_a), ("c1".to_owned(), of_b)].into_iter().chain(numbers).collect())
     }
 
-    fn ordered_aggregates(&mut self, input: &Relation) -> (String, Columns) {
+    fn ordered_aggregates(&mut self, input: &InputRelation) -> (String, TypedColumns) {
         let (group, of_group) = self.pick(&input.columns).clone();
         let mut items = Vec::new();
         let mut columns = Vec::new();
@@ -183,23 +183,23 @@ impl Generator {
             let (any, of_any) = self.pick(&input.columns).clone();
             let order = self.total(input);
             // NUMERIC is written without the zeros that PostgreSQL pads it with.
-            let shown = if matches!(of_any, Type::Decimal | Type::Float) { number.clone() } else { any.clone() };
+            let shown = if matches!(of_any, ValueKind::Decimal | ValueKind::Float) { number.clone() } else { any.clone() };
             let distinct = if self.chance(30) { "DISTINCT " } else { "" };
             let (call, of) = match self.below(12) {
-                0 => (format!("string_agg(({shown})::text, ',' ORDER BY {order})"), Some(Type::Text)),
+                0 => (format!("string_agg(({shown})::text, ',' ORDER BY {order})"), Some(ValueKind::Text)),
                 // PostgreSQL collects only arrays of one length.
-                1 if of_any == Type::Array => (format!("array_agg({number} ORDER BY {order})"), None),
+                1 if of_any == ValueKind::Array => (format!("array_agg({number} ORDER BY {order})"), None),
                 1 => (format!("array_agg({any} ORDER BY {order})"), None),
                 2 => (format!("array_agg(DISTINCT {number})"), None),
-                3 => (format!("percentile_cont(0.5) WITHIN GROUP (ORDER BY {number})"), Some(Type::Float)),
+                3 => (format!("percentile_cont(0.5) WITHIN GROUP (ORDER BY {number})"), Some(ValueKind::Float)),
                 4 => (format!("percentile_disc(0.3) WITHIN GROUP (ORDER BY {any} DESC)"), Some(of_any)),
                 5 => (format!("mode() WITHIN GROUP (ORDER BY {any})"), Some(of_any)),
-                6 => (format!("stddev({number})"), Some(Type::Decimal)),
-                7 => (format!("var_pop({number})"), Some(Type::Decimal)),
-                8 => (format!("bit_or({distinct}({number})::bigint)"), Some(Type::Int)),
-                9 => (format!("sum({distinct}{number})"), Some(Type::Int)),
-                10 => (format!("string_agg(DISTINCT ({shown})::text, '+')"), Some(Type::Text)),
-                _ => ("count(*)".into(), Some(Type::Int)),
+                6 => (format!("stddev({number})"), Some(ValueKind::Decimal)),
+                7 => (format!("var_pop({number})"), Some(ValueKind::Decimal)),
+                8 => (format!("bit_or({distinct}({number})::bigint)"), Some(ValueKind::Int)),
+                9 => (format!("sum({distinct}{number})"), Some(ValueKind::Int)),
+                10 => (format!("string_agg(DISTINCT ({shown})::text, '+')"), Some(ValueKind::Text)),
+                _ => ("count(*)".into(), Some(ValueKind::Int)),
             };
             let filter = if self.chance(25) { format!(" FILTER (WHERE {})", self.predicate(&input.columns, "", 0)) } else { String::new() };
             items.push(format!("{call}{filter} AS m{i}"));
@@ -207,16 +207,16 @@ impl Generator {
         }
         if columns.is_empty() {
             items.push("count(*) AS n".into());
-            columns.push(("n".into(), Type::Int));
+            columns.push(("n".into(), ValueKind::Int));
         }
         let by = if grouped { format!(" GROUP BY {group}") } else { String::new() };
         (format!("SELECT {} FROM {}{by}", items.join(", "), input.name), columns)
     }
 
-    fn elements(&mut self, input: &Relation) -> (String, Columns) {
+    fn elements(&mut self, input: &InputRelation) -> (String, TypedColumns) {
         let (a, b) = (self.integer(&input.columns, "t."), self.integer(&input.columns, "t."));
         let (name, of) = self.pick(&input.columns).clone();
-        let columns = vec![("c0".to_owned(), of), ("c1".to_owned(), Type::Int)];
+        let columns = vec![("c0".to_owned(), of), ("c1".to_owned(), ValueKind::Int)];
         // A sum may be NUMERIC.
         let end = if a.contains(char::is_alphabetic) { format!("({a})::int") } else { a.clone() };
         let list = if self.chance(50) { format!("unnest(ARRAY[{a}, {b}, NULL])") } else { format!("generate_series(1, {end})") };

@@ -1,13 +1,21 @@
 //! Random subqueries: as conditions, as values, in FROM; correlated by equality, by order, by both, at any depth.
 
-use super::generator::{Columns, Generator, Relation, Type};
+use super::generator::{InputRelation, TypedColumns, ValueKind, ViewGenerator};
 
-impl Generator {
-    /// How a subquery's rows `i` belong to those around it: a WHERE clause.
-    fn correlated(&mut self, inputs: &[Relation], inner: &Columns, i: &str, outer: &Columns, o: &str, depth: usize) -> String {
+impl ViewGenerator {
+    /// A WHERE clause that correlates the subquery's rows `i` with the outer query.
+    fn correlated(
+        &mut self,
+        inputs: &[InputRelation],
+        inner: &TypedColumns,
+        i: &str,
+        outer: &TypedColumns,
+        o: &str,
+        depth: usize,
+    ) -> String {
         let mut all = Vec::new();
         for _ in 0..self.below(3) {
-            let pair = (self.column(inner, Type::Int, i), self.column(outer, Type::Int, o));
+            let pair = (self.column(inner, ValueKind::Int, i), self.column(outer, ValueKind::Int, o));
             all.push(match (self.below(8), pair) {
                 (0..=4, (Some(l), Some(r))) => format!("{l} {} {r}", self.pick(&["=", "=", "=", "=", "<", ">=", "<>"])),
                 (5, (Some(l), Some(r))) => format!("{l} + 1 = {r} * 2"),
@@ -22,7 +30,7 @@ impl Generator {
     }
 
     /// A boolean with a subquery in it, over the columns of `o`.
-    pub fn subquery_condition(&mut self, inputs: &[Relation], outer: &Columns, o: &str, depth: usize) -> String {
+    pub fn subquery_condition(&mut self, inputs: &[InputRelation], outer: &TypedColumns, o: &str, depth: usize) -> String {
         let inner = self.pick(inputs).clone();
         let i = format!("i{depth}.");
         let from = format!("FROM {} i{depth}", inner.name);
@@ -41,7 +49,7 @@ impl Generator {
     }
 
     /// An integer from a subquery.
-    fn subquery_value(&mut self, inputs: &[Relation], outer: &Columns, o: &str, depth: usize) -> String {
+    fn subquery_value(&mut self, inputs: &[InputRelation], outer: &TypedColumns, o: &str, depth: usize) -> String {
         let inner = self.pick(inputs).clone();
         let i = format!("i{depth}.");
         let from = format!("FROM {} i{depth}", inner.name);
@@ -63,11 +71,11 @@ impl Generator {
     }
 
     /// A query whose rows depend on subqueries.
-    pub fn subquery(&mut self, inputs: &[Relation]) -> (String, Columns) {
+    pub fn subquery(&mut self, inputs: &[InputRelation]) -> (String, TypedColumns) {
         let outer = self.pick(inputs).clone();
         let (name, of) = self.pick(&outer.columns).clone();
         let from = format!("FROM {} o", outer.name);
-        let mut columns = vec![("c0".to_owned(), of), ("c1".to_owned(), Type::Int)];
+        let mut columns = vec![("c0".to_owned(), of), ("c1".to_owned(), ValueKind::Int)];
         match self.below(6) {
             0 | 1 => {
                 let mut filter = self.subquery_condition(inputs, &outer.columns, "o.", 1);
@@ -84,13 +92,13 @@ impl Generator {
             }
             2 => {
                 let value = self.subquery_condition(inputs, &outer.columns, "o.", 1);
-                columns[1].1 = Type::Bool;
+                columns[1].1 = ValueKind::Bool;
                 (format!("SELECT o.{name} AS c0, {value} AS c1 {from}"), columns)
             }
             3 | 4 => {
                 let (first, second) =
                     (self.subquery_value(inputs, &outer.columns, "o.", 1), self.subquery_value(inputs, &outer.columns, "o.", 0));
-                columns.push(("c2".to_owned(), Type::Int));
+                columns.push(("c2".to_owned(), ValueKind::Int));
                 (format!("SELECT o.{name} AS c0, {first} AS c1, {second} AS c2 {from}"), columns)
             }
             _ => {

@@ -1,6 +1,6 @@
 //! Random queries that put a value of any type through a construct: keys, orders, frames, rows and arrays. Results are cast to text.
 
-use super::generator::{Columns, Generator, Relation, Type};
+use super::generator::{InputRelation, TypedColumns, ValueKind, ViewGenerator};
 
 /// Values made from the integer `#`. The first [`WITH_EXTREMES`] have `min` and `max`.
 const VALUES: [&str; 20] = [
@@ -27,7 +27,7 @@ const VALUES: [&str; 20] = [
 ];
 const WITH_EXTREMES: usize = 13;
 
-impl Generator {
+impl ViewGenerator {
     fn frame(&mut self) -> String {
         let bounds = ["UNBOUNDED PRECEDING", "2 PRECEDING", "1 PRECEDING", "CURRENT ROW", "1 FOLLOWING", "UNBOUNDED FOLLOWING"];
         let start = self.below(5);
@@ -37,7 +37,7 @@ impl Generator {
         format!("OVER (ORDER BY {order} BETWEEN {} AND {} {exclude})", bounds[start], bounds[end])
     }
 
-    pub fn typed(&mut self, tables: &[Relation]) -> (String, Columns) {
+    pub fn typed(&mut self, tables: &[InputRelation]) -> (String, TypedColumns) {
         let (input, kind) = (self.pick(tables).clone(), self.below(VALUES.len()));
         let [n, source] = [(); 2].map(|()| format!("(({}) % 100)::int", self.integer(&input.columns, "")));
         let value = VALUES[kind].replace('#', &source).replace("SIZE", &format!("s{}_size", self.seed));
@@ -58,6 +58,6 @@ impl Generator {
         };
         let rows = format!("SELECT {n} AS n, {value} AS v FROM {}", input.name);
         let query = format!("WITH r AS ({rows}) SELECT c0::int AS c0, c1::text AS c1 FROM ({query}) q (c0, c1)");
-        (query, vec![("c0".into(), Type::Int), ("c1".into(), Type::Text)])
+        (query, vec![("c0".into(), ValueKind::Int), ("c1".into(), ValueKind::Text)])
     }
 }

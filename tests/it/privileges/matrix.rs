@@ -4,9 +4,9 @@
 //! The role `u` has a schema of its own and reads `private.secrets` only through a masking view. Whatever it gets is searched for the marker.
 
 use super::MARKER;
-use crate::harness::{Server, program, rows, run, tell, until};
+use crate::harness::http::request_with;
+use crate::harness::{TestServer, error_text, program, rows, run, until};
 use crate::passwords::login;
-use crate::rest::request_with;
 use Rule::{Anyone, Granted, Internal, Open, Superuser};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -214,7 +214,7 @@ const SCHEMA: &str = "CREATE USER u PASSWORD 'u'; CREATE ROLE keeper; CREATE SCH
     RESET ROLE";
 
 struct Fixture {
-    server: Server,
+    server: TestServer,
     root: Client,
     /// The job of `private.copy`.
     job: String,
@@ -224,7 +224,7 @@ struct Fixture {
 impl Fixture {
     async fn start() -> Fixture {
         let dir = tempfile::tempdir().expect("a directory");
-        let server = Server::start(&dir.path().join("data"));
+        let server = TestServer::start(&dir.path().join("data"));
         let root = server.connect().await;
         run(&root, "ALTER USER root PASSWORD 'root'").await;
         for sql in SCHEMA.split(';') {
@@ -298,7 +298,7 @@ async fn every_statement_has_a_rule_that_holds() {
                 _ if sql.contains("STDOUT") => u.copy_out(&text).await.map(|_| String::new()),
                 _ => u.simple_query(&text).await.map(|messages| format!("{messages:?}")),
             };
-            let answer = done.unwrap_or_else(|error| tell(&error));
+            let answer = done.unwrap_or_else(|error| error_text(&error));
             assert!(!answer.starts_with("[42601]"), "{sql}: {answer}");
             (answer.starts_with("[42501]"), answer)
         };
@@ -387,7 +387,7 @@ async fn every_catalog_table_has_a_rule_and_shows_no_hidden_value() {
 #[tokio::test]
 async fn the_reason_of_a_failure_is_for_those_who_may_read_its_inputs() {
     let dir = tempfile::tempdir().unwrap();
-    let server = Server::start_with(dir.path(), &[], &[("EDDYLINE_FAILPOINTS", "actors_operator@2=error(1)")]);
+    let server = TestServer::start_with(dir.path(), &[], &[("EDDYLINE_FAILPOINTS", "actors_operator@2=error(1)")]);
     let root = server.connect().await;
     for sql in [
         "CREATE TABLE t (k int PRIMARY KEY)",
@@ -405,7 +405,7 @@ async fn the_reason_of_a_failure_is_for_those_who_may_read_its_inputs() {
     let described = || request_with(&server.http, "GET", "/v1/views/bad", &[("authorization", &header)], None).json()["reason"].clone();
     assert_eq!(rows(&u, reasons).await, [["<insufficient privilege>"], ["<insufficient privilege>"]]);
     assert_eq!(described(), "<insufficient privilege>");
-    let reader = async || tell(&u.simple_query("CREATE MATERIALIZED VIEW later AS SELECT k FROM bad").await.unwrap_err());
+    let reader = async || error_text(&u.simple_query("CREATE MATERIALIZED VIEW later AS SELECT k FROM bad").await.unwrap_err());
     assert!(reader().await.contains("<insufficient privilege>") && !reader().await.contains("fail point"), "{}", reader().await);
     run(&root, "GRANT SELECT ON t TO u").await;
     assert_eq!(rows(&u, reasons).await, all);

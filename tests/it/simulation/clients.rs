@@ -1,6 +1,6 @@
-//! Those who use a simulated cluster, at a front end. Each holds the database to its word.
+//! The workloads of a simulated cluster. Each runs on a frontend and checks an invariant.
 
-use super::history::{Fate, History, Phase};
+use super::history::{SimulatedWriteOutcome, SimulationHistory, SimulationPhase};
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 use eddyline_env::clock;
 use eddyline_session::{Frontend, Protocol, Session, SessionOptions};
@@ -16,7 +16,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// Between two statements.
 const THINKING: Duration = Duration::from_millis(60);
 /// The longest that a client waits for anything.
-const PATIENCE: &str = "SET statement_timeout = '20s'";
+const SET_TIMEOUT: &str = "SET statement_timeout = '20s'";
 
 const SCHEMA: [&str; 6] = [
     "CREATE TABLE IF NOT EXISTS log (client text, n int, part int)",
@@ -35,20 +35,20 @@ const VIEWS: [(&str, &str); 3] = [
     ("both", "SELECT a.id, count(*) AS rows, max(a.balance) AS balance FROM accounts a JOIN log l ON l.part = a.id GROUP BY a.id"),
 ];
 
-pub struct Client<'h> {
+pub struct SimulatedClient<'h> {
     name: String,
     session: Session,
-    history: &'h History,
+    history: &'h SimulationHistory,
 }
 
 type Rows = Vec<Vec<String>>;
 
-impl<'h> Client<'h> {
-    pub async fn connect(name: String, frontend: &Frontend, history: &'h History) -> Result<Self> {
+impl<'h> SimulatedClient<'h> {
+    pub async fn connect(name: String, frontend: &Frontend, history: &'h SimulationHistory) -> Result<Self> {
         let (user, database, peer) = ("root".into(), "dev".into(), name.clone());
         let session = frontend.open(SessionOptions { protocol: Protocol::Postgres, user, database, peer, settings: vec![] })?;
-        let mut client = Client { name, session, history };
-        client.query(PATIENCE).await?;
+        let mut client = SimulatedClient { name, session, history };
+        client.query(SET_TIMEOUT).await?;
         Ok(client)
     }
 
@@ -80,24 +80,24 @@ impl<'h> Client<'h> {
     }
 
     fn goes_on(&self) -> bool {
-        self.history.phase() < Phase::Still
+        self.history.phase() < SimulationPhase::Still
     }
 
     /// Inserts rows one by one, and reads what it has written.
     async fn write(&mut self) {
         let (mut n, mut known) = (self.next_row(), Vec::new());
         while self.goes_on() {
-            self.history.row(&self.name, n, Fate::Unknown);
+            self.history.row(&self.name, n, SimulatedWriteOutcome::Unknown);
             match self.query(&format!("INSERT INTO log VALUES ('{}', {n}, {})", self.name, n % 8)).await {
                 Ok(_) => {
-                    self.history.row(&self.name, n, Fate::Written);
+                    self.history.row(&self.name, n, SimulatedWriteOutcome::Written);
                     self.history.done(&self.name);
                     known.push(n);
                 }
                 Err(error) => {
                     self.failed(&format!("row {n}"), &error);
                     if error.sqlstate() == SqlState::SERIALIZATION_FAILURE {
-                        self.history.row(&self.name, n, Fate::Refused);
+                        self.history.row(&self.name, n, SimulatedWriteOutcome::Refused);
                     }
                     clock::sleep(PAUSE).await;
                 }
@@ -194,15 +194,15 @@ impl<'h> Client<'h> {
         }
     }
 
-    /// With nobody else there any more: every row is where its client was told.
+    /// The final check: every row is present or absent as reported to its client.
     async fn check(&mut self) -> Result<()> {
         let found = self.query("SELECT client, n, count(*) FROM log GROUP BY client, n").await?;
         for ((client, n), fate) in self.history.rows() {
             let count = found.iter().find(|row| row[0] == client && row[1] == n.to_string()).map_or("0", |row| &row[2]);
             let is_right = match fate {
-                Fate::Written => count == "1",
-                Fate::Refused => count == "0",
-                Fate::Unknown => count == "0" || count == "1",
+                SimulatedWriteOutcome::Written => count == "1",
+                SimulatedWriteOutcome::Refused => count == "0",
+                SimulatedWriteOutcome::Unknown => count == "0" || count == "1",
             };
             assert!(is_right, "row {n} of {client} is {fate:?} and there {count} times");
         }
@@ -220,10 +220,10 @@ impl<'h> Client<'h> {
     }
 }
 
-/// All clients of a front end, until they are told to end; the first front end's look at everything then.
-pub async fn run(node: &'static str, frontend: &Frontend, history: &History) {
+/// Runs the clients of a frontend until they are stopped. The first frontend then runs the final check.
+pub async fn run(node: &'static str, frontend: &Frontend, history: &SimulationHistory) {
     let connect = async |kind: &str| loop {
-        match Client::connect(format!("{node}_{kind}"), frontend, history).await {
+        match SimulatedClient::connect(format!("{node}_{kind}"), frontend, history).await {
             Ok(client) => break client,
             Err(error) => history.note(node, &format!("no session: {error}")),
         }
@@ -263,5 +263,5 @@ pub async fn run(node: &'static str, frontend: &Frontend, history: &History) {
         first.failed("checks", &error);
         clock::sleep(PAUSE).await;
     }
-    history.enter(Phase::Over);
+    history.enter(SimulationPhase::Over);
 }

@@ -1,4 +1,4 @@
-//! Random bytes of the operating system, by seed for threads that simulate: hash maps, tokio and all unique names begin with them.
+//! Replaces the operating system's entropy with seeded bytes on simulation threads. Hash maps, tokio and unique names depend on it.
 #![allow(unsafe_code, reason = "a C function is replaced for the whole test program")]
 
 use eddyline_env::random::seeded;

@@ -1,28 +1,26 @@
-//! What happened in a simulated cluster, and how far it is.
+//! The event log, phase and write outcomes of a simulation.
 
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What became of a row that a client has sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
-    /// Acknowledged: it is there for ever.
+pub enum SimulatedWriteOutcome {
+    /// Acknowledged: the row must never be lost.
     Written,
-    /// The client was told that it is not there: it never will be.
+    /// Reported as failed: the row must never appear.
     Refused,
-    /// The client was killed, or nobody could tell it.
+    /// The client was killed, or the outcome was in doubt.
     Unknown,
 }
 
-/// What goes on in the world.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Phase {
+pub enum SimulationPhase {
     /// The cluster comes up.
     #[default]
     Start,
-    /// Nodes and ways between them fail.
+    /// Nodes and links fail.
     Faults,
-    /// Nothing fails any more: everybody must get on.
+    /// Faults have stopped: every client must make progress.
     Calm,
     /// Clients end.
     Still,
@@ -32,19 +30,19 @@ pub enum Phase {
 
 #[derive(Default)]
 struct State {
-    phase: Phase,
+    phase: SimulationPhase,
     lines: Vec<String>,
-    rows: BTreeMap<(String, u64), Fate>,
-    /// Clients that still have to get something done in this phase.
+    rows: BTreeMap<(String, u64), SimulatedWriteOutcome>,
+    /// Clients without progress in this phase.
     behind: BTreeSet<String>,
     clients: BTreeSet<String>,
 }
 
-/// Shared by all clients and by who makes the faults.
+/// Shared by the clients and the fault injector.
 #[derive(Default)]
-pub struct History(Mutex<State>);
+pub struct SimulationHistory(Mutex<State>);
 
-impl History {
+impl SimulationHistory {
     pub fn note(&self, who: &str, what: &str) {
         let line = format!("{:>9.3} {who}: {what}", super::elapsed().as_secs_f64());
         if std::env::var_os("EDDYLINE_TRACE").is_some() {
@@ -57,12 +55,12 @@ impl History {
         self.0.lock().lines.clone()
     }
 
-    pub fn phase(&self) -> Phase {
+    pub fn phase(&self) -> SimulationPhase {
         self.0.lock().phase
     }
 
-    /// A new phase begins: everybody is behind.
-    pub fn enter(&self, phase: Phase) {
+    /// Starts a phase and resets every client's progress.
+    pub fn enter(&self, phase: SimulationPhase) {
         self.note("world", &format!("{phase:?}"));
         let mut state = self.0.lock();
         (state.phase, state.behind) = (phase, state.clients.clone());
@@ -76,23 +74,23 @@ impl History {
         }
     }
 
-    /// A client got something done.
+    /// Records a client's progress.
     pub fn done(&self, client: &str) {
         self.0.lock().behind.remove(client);
     }
 
-    /// Who got nothing done in this phase yet.
+    /// Clients without progress in this phase.
     pub fn behind(&self) -> BTreeSet<String> {
         self.0.lock().behind.clone()
     }
 
-    /// The fate of a client's row. One that is about to be sent is unknown.
-    pub fn row(&self, client: &str, n: u64, fate: Fate) {
+    /// Records the outcome of a write. It is unknown from just before the row is sent.
+    pub fn row(&self, client: &str, n: u64, fate: SimulatedWriteOutcome) {
         self.0.lock().rows.insert((client.to_owned(), n), fate);
     }
 
     /// All rows that were sent, in order.
-    pub fn rows(&self) -> BTreeMap<(String, u64), Fate> {
+    pub fn rows(&self) -> BTreeMap<(String, u64), SimulatedWriteOutcome> {
         self.0.lock().rows.clone()
     }
 }

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 const RESTART_PAUSE: Duration = Duration::from_millis(500);
 
 /// How often each kind of event happened.
-pub type Counts = BTreeMap<String, u64>;
+pub type FaultCounts = BTreeMap<String, u64>;
 
 pub struct IoFaults {
     random: Mutex<SmallRng>,
@@ -30,7 +30,7 @@ pub struct IoFaults {
     processes: Mutex<BTreeMap<&'static str, Arc<Process>>>,
     /// Until when the object store refuses all requests of a node.
     outages: Mutex<BTreeMap<&'static str, Instant>>,
-    pub counts: Mutex<Counts>,
+    pub counts: Mutex<FaultCounts>,
 }
 
 impl IoFaults {

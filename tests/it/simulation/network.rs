@@ -9,23 +9,23 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 use turmoil::net::{TcpListener, TcpStream};
 
-pub struct Simulated;
+pub struct SimulatedTcp;
 
-struct Accepting(TcpListener);
+struct SimulatedListener(TcpListener);
 
 #[async_trait]
-impl Network for Simulated {
+impl Network for SimulatedTcp {
     async fn connect(&self, address: &str) -> Result<Socket> {
         Ok(Box::new(TcpStream::connect(address).await?))
     }
 
     async fn listen(&self, address: &str) -> Result<Box<dyn Listener>> {
-        Ok(Box::new(Accepting(TcpListener::bind(address).await?)))
+        Ok(Box::new(SimulatedListener(TcpListener::bind(address).await?)))
     }
 }
 
 #[async_trait]
-impl Listener for Accepting {
+impl Listener for SimulatedListener {
     async fn accept(&self) -> Result<(Socket, SocketAddr)> {
         let (socket, from) = self.0.accept().await?;
         Ok((Box::new(socket), from))
@@ -37,7 +37,7 @@ impl Listener for Accepting {
 }
 
 /// A network of in-memory pipes, for worlds that run in one runtime. A node listens at its own address, whatever it binds to.
-pub struct Pipes {
+pub struct PipeNetwork {
     pub own: String,
     pub listeners: PipeListeners,
 }
@@ -47,7 +47,7 @@ pub type PipeListeners = Arc<parking_lot::Mutex<BTreeMap<String, mpsc::Unbounded
 struct PipeListener(tokio::sync::Mutex<mpsc::UnboundedReceiver<Socket>>);
 
 #[async_trait]
-impl Network for Pipes {
+impl Network for PipeNetwork {
     async fn connect(&self, address: &str) -> Result<Socket> {
         let (near, far) = tokio::io::duplex(1 << 16);
         self.listeners.lock().get(address).and_then(|listener| listener.send(Box::new(far)).ok()).ok_or(ErrorKind::ConnectionRefused)?;

@@ -1,9 +1,9 @@
 //! The nodes of a simulated cluster: what each is, and how it starts.
 
 use super::clients;
-use super::history::History;
+use super::history::SimulationHistory;
 use super::io_faults::IoFaults;
-use super::network::Simulated;
+use super::network::SimulatedTcp;
 use eddyline::config::{ClusterConfig, Config};
 use eddyline::{Core, Infrastructure};
 use eddyline_env::spawn;
@@ -63,7 +63,7 @@ pub async fn run(
     role: Role,
     dir: PathBuf,
     objects: Objects,
-    history: Arc<History>,
+    history: Arc<SimulationHistory>,
     faults: Arc<IoFaults>,
 ) -> turmoil::Result {
     std::fs::create_dir_all(&dir)?;
@@ -82,9 +82,9 @@ pub async fn run(
 }
 
 /// One process; returns why it exits.
-async fn serve(name: &'static str, role: Role, config: Config, objects: Objects, history: Arc<History>) -> String {
+async fn serve(name: &'static str, role: Role, config: Config, objects: Objects, history: Arc<SimulationHistory>) -> String {
     let (garbage_interval, reader_grace) = (Duration::from_secs(2), Duration::from_secs(8));
-    let infrastructure = Infrastructure { objects, transport: Transport::over(Arc::new(Simulated)), garbage_interval, reader_grace };
+    let infrastructure = Infrastructure { objects, transport: Transport::over(Arc::new(SimulatedTcp)), garbage_interval, reader_grace };
     let core = match Core::start(&config, infrastructure).await {
         Ok(core) => core,
         Err(error) => return format!("{error:#}"),

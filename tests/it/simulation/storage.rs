@@ -4,10 +4,10 @@
 //! and frozen, clocks step, and a frozen server is replaced from its backup. No committed version may name a missing file, no acknowledged
 //! row may be lost, and in the end all garbage must be deleted. Idle time is skipped, so delays of minutes are cheap.
 
-use super::clients::Client;
-use super::history::History;
-use super::io_faults::{Counts, IoFaults};
-use super::network::{PipeListeners, Pipes};
+use super::clients::SimulatedClient;
+use super::history::SimulationHistory;
+use super::io_faults::{FaultCounts, IoFaults};
+use super::network::{PipeListeners, PipeNetwork};
 use eddyline::config::{ClusterConfig, Config};
 use eddyline::{Core, Infrastructure};
 use eddyline_env::random::seeded;
@@ -58,7 +58,7 @@ struct World {
     is_writing: AtomicBool,
     /// All files that a checked version named.
     committed: Mutex<BTreeSet<String>>,
-    history: History,
+    history: SimulationHistory,
 }
 
 fn elapsed() -> Duration {
@@ -94,7 +94,7 @@ impl World {
     }
 
     async fn serve(self: Arc<Self>, node: &'static str, config: Config, ledger: Arc<Mutex<Ledger>>) -> String {
-        let transport = Transport::over(Arc::new(Pipes { own: node.into(), listeners: self.listeners.clone() }));
+        let transport = Transport::over(Arc::new(PipeNetwork { own: node.into(), listeners: self.listeners.clone() }));
         let infrastructure =
             Infrastructure { objects: self.objects.clone(), transport, garbage_interval: SECOND, reader_grace: Duration::ZERO };
         let core = match Core::start(&config, infrastructure).await {
@@ -110,7 +110,7 @@ impl World {
     }
 
     async fn write(&self, node: &str, core: &Core, ledger: &Mutex<Ledger>, restored: Option<String>) {
-        let mut client = Client::connect(node.into(), core.frontend(), &self.history).await.expect("a session");
+        let mut client = SimulatedClient::connect(node.into(), core.frontend(), &self.history).await.expect("a session");
         if let Some(backup) = restored {
             // From now on only the takeover protects its files from the predecessor.
             let _ = client.query(&format!("ALTER SYSTEM DROP BACKUP '{backup}'")).await;
@@ -180,7 +180,7 @@ impl World {
 
     async fn query(&self, sql: &str) -> Result<Vec<Vec<String>>> {
         let core = self.core().ok_or_else(|| Error::unavailable("the server is not running"))?;
-        Client::connect("checker".into(), core.frontend(), &self.history).await?.query(sql).await
+        SimulatedClient::connect("checker".into(), core.frontend(), &self.history).await?.query(sql).await
     }
 
     /// Repeats a step until it succeeds; the delays that are left end in time.
@@ -219,7 +219,7 @@ impl World {
     }
 }
 
-async fn play(seed: u64) -> Counts {
+async fn play(seed: u64) -> FaultCounts {
     START.set(Some(clock::now()));
     let mut random = seeded(seed);
     let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("a directory");
@@ -261,7 +261,7 @@ async fn play(seed: u64) -> Counts {
     world.faults.counts.lock().clone()
 }
 
-fn world(seed: u64) -> Counts {
+fn world(seed: u64) -> FaultCounts {
     super::entropy::seed(seed);
     eddyline_env::simulation::enter(elapsed);
     tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().expect("a runtime").block_on(play(seed))
@@ -269,7 +269,7 @@ fn world(seed: u64) -> Counts {
 
 #[test]
 fn no_committed_file_and_no_acknowledged_row_is_lost() {
-    let (seeds, mut all) = (super::seeds(100, 10_000), Counts::new());
+    let (seeds, mut all) = (super::seeds(100, 10_000), FaultCounts::new());
     for seed in seeds.clone() {
         super::run(seed, world).into_iter().for_each(|(what, times)| *all.entry(what).or_default() += times);
     }

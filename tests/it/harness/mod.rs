@@ -1,0 +1,37 @@
+//! Starts every server process that the tests use, and has the clients that talk to them.
+//!
+//! A missing program or input fails its test. A test that may be skipped names its conditions in an `ignore` attribute.
+
+pub mod broker;
+pub mod bucket;
+pub mod cluster;
+pub mod http;
+pub mod installs;
+mod ports;
+pub mod postgres;
+pub mod prometheus;
+pub mod schema_registry;
+mod server;
+mod sql;
+
+pub use ports::free_address;
+pub use server::*;
+pub use sql::*;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// The limit of every wait for a condition.
+pub const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// An input in the folder beside the checkout. Its test is marked `#[ignore = "needs ../shared"]`, and `cargo xtask test` runs it if the folder exists.
+pub fn shared(path: &str) -> PathBuf {
+    let found = Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name("shared").join(path);
+    assert!(found.exists(), "../shared/{path} is missing");
+    found
+}
+
+/// Whether long runs are wanted.
+pub fn nightly() -> bool {
+    std::env::var_os("EDDYLINE_NIGHTLY").is_some()
+}
