@@ -247,7 +247,7 @@ async fn set_up(server: &TestServer) -> Client {
     root
 }
 
-/// 42501: denied. 2BP01: permitted, but the object has dependents. The others: the object does not exist.
+/// 42501: denied. 2BP01: permitted, but the object has dependents. 42704 and 0A000: permitted, but missing or unsupported.
 fn judge(code: Option<&str>) -> Result<bool, String> {
     match code {
         None | Some("2BP01" | "42704" | "0A000") => Ok(true),

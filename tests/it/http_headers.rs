@@ -1,4 +1,4 @@
-//! Idempotency keys, ETags and content negotiation.
+//! Idempotency keys, ETags and the Prefer header.
 
 use crate::harness::http::request_with;
 use crate::harness::{TestServer, rows, run};
@@ -68,7 +68,7 @@ async fn a_matching_etag_gets_not_modified() {
 }
 
 #[tokio::test]
-async fn responses_follow_content_negotiation() {
+async fn responses_follow_the_prefer_header() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = TestServer::start(dir.path());
     let client = server.connect().await;

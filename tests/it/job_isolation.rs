@@ -42,12 +42,12 @@ async fn freshness(client: &Client, table: &str, view: &str, first: i64, count: 
 /// Latencies of the sibling view and the unrelated view, each with its own client.
 async fn both(server: &TestServer, first: i64, count: i64) -> (Duration, Duration) {
     let (a, b) = (server.connect().await, server.connect().await);
-    tokio::join!(freshness(&a, "t", "sibling", first, count), freshness(&b, "u", "stranger", first, count))
+    tokio::join!(freshness(&a, "t", "sibling", first, count), freshness(&b, "u", "unrelated", first, count))
 }
 
 /// Two tables in domains of their own, each with a view.
 async fn create_healthy_jobs(client: &Client) {
-    for (table, view) in [("t", "sibling"), ("u", "stranger")] {
+    for (table, view) in [("t", "sibling"), ("u", "unrelated")] {
         run(client, &format!("CREATE TABLE {table} (k BIGINT PRIMARY KEY, v BIGINT)")).await;
         run(client, &format!("INSERT INTO {table} VALUES (0, 0)")).await;
         run(client, &format!("CREATE MATERIALIZED VIEW {view} AS SELECT max(k) AS n FROM {table}")).await;
@@ -86,7 +86,7 @@ async fn failing_jobs_do_not_delay_others() {
     broker.hold(true);
     let (alone, beside) = tokio::join!(both(&healthy, 1, count), both(&server, 1, count));
     broker.hold(false);
-    println!("99 of 100 rows are seen after (sibling, stranger): alone {alone:?}, beside broken jobs {beside:?}");
+    println!("99 of 100 rows are seen after (sibling, unrelated): alone {alone:?}, beside broken jobs {beside:?}");
 
     let status = until(&client, "SELECT status FROM eddy_catalog.jobs WHERE name = 'broken'", |r| r[0][0] != "running").await;
     assert_eq!(status[0][0], "quarantined");

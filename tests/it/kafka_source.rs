@@ -123,7 +123,7 @@ async fn sources_are_throttled_repaired_and_stopped() {
     let (state, message) = refused(&client, "ALTER TABLE held SET (properties.bootstrap.server = '127.0.0.1:1')").await;
     assert!(state == "08001", "{state} {message}");
 
-    // Rejected messages are read again once the table accepts them.
+    // Rejected messages can be replayed into a table that accepts them.
     until(&client, "SELECT count(*) FROM eddy_catalog.errors WHERE message LIKE '%hot%'", |r| r == [["1"]]).await;
     run(&client, "REPLAY ERRORS OF held").await;
     assert_eq!(rows(&client, "SELECT count(*) FROM held").await, [["19"]]);

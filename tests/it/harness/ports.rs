@@ -6,7 +6,8 @@ use parking_lot::Mutex;
 use std::net::{TcpListener, UdpSocket};
 use std::ops::Range;
 
-const PORTS: Range<u16> = 10_000..18_000;
+/// Disjoint from the range of the Python harness.
+const PORTS: Range<u16> = 30_000..32_760;
 const BLOCK_SIZE: u16 = 20;
 
 /// Reserves a block among all test processes. The lock is a UDP socket on its first port, held until this process exits.
