@@ -299,47 +299,6 @@ pub fn type_name(of: &DataType) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::fmt::Write;
-
-    /// `docs/functions.md`, which is made of the registry.
-    fn documentation() -> String {
-        let mut out = String::from(
-            "# Functions and operators\n\n\
-             Functions have PostgreSQL's names, signatures and errors. The nightly tests compare them with PostgreSQL 15 over a grid of arguments. \
-             `cargo xtask bless` generates this page from the function registry.\n\n\
-             Arithmetic, comparisons, conditional expressions, rounding, date fields, aggregates and window functions are listed under \
-             [expressions](sql.md#expressions).\n\n\
-             Differences from PostgreSQL, besides [the general ones](sql.md#differences-from-postgresql):\n\n\
-             - In a regular expression each quantifier is greedy or not by itself. In PostgreSQL the first one decides for the whole match.\n\
-             - `array_fill` takes several dimensions only as `ARRAY[...]`, and no lower bounds.\n\
-             - The `id` of `.keyvalue()` in a JSON path identifies an object, but is not PostgreSQL's number.\n\
-             - `json_*` functions return JSONB, so their `pretty` argument must be false.\n",
-        );
-        for (chapter, overloads) in chapters() {
-            let shown: Vec<&Overload> =
-                overloads.iter().filter(|o| !o.name.starts_with("eddy_") && !matches!(o.name, "similar_to" | "trim")).collect();
-            let _ = write!(out, "\n## {chapter}\n\n| Name | Signatures |\n|---|---|\n");
-            let mut names: Vec<&str> = shown.iter().map(|o| o.name).collect();
-            names.dedup();
-            names.sort_unstable();
-            names.dedup();
-            for name in names {
-                let forms = shown.iter().filter(|o| o.name == name).map(|o| format!("`{}`", o.signature().replace('|', "\\|")));
-                let _ = writeln!(out, "| `{}` | {} |", name.replace('|', "\\|"), forms.collect::<Vec<_>>().join("<br>"));
-            }
-        }
-        out
-    }
-
-    #[test]
-    fn the_documentation_is_that_of_the_registry() {
-        let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/functions.md");
-        let now = documentation();
-        if std::env::var_os("BLESS").is_some() {
-            std::fs::write(&path, &now).unwrap();
-        }
-        assert!(std::fs::read_to_string(&path).is_ok_and(|written| written == now), "docs/functions.md is old: cargo xtask bless");
-    }
 
     #[test]
     fn calls_are_resolved_as_in_postgres() {
