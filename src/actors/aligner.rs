@@ -1,8 +1,7 @@
 //! The aligner: merges the channels of a shard so that every epoch is complete before its barrier passes.
 //!
-//! A pure struct. A channel that is past the barrier is not taken from until all channels have delivered it; what it sends meanwhile
-//! waits in a queue of its own, which the channel's credits bound. Invariant: what `next` gives between two barriers is exactly
-//! what all channels carried between them.
+//! Does no I/O. A channel that has delivered the barrier is blocked until all channels have; its later messages are buffered, bounded by
+//! the channel's credits. Invariant: between two barriers, `next` returns exactly what all channels carried between them.
 
 use crate::credit::Permit;
 use crate::message::{Issued, Message};
@@ -18,7 +17,6 @@ pub enum Aligned {
     Chunk {
         /// Input port of the head operator.
         port: usize,
-        /// The rows.
         chunk: Chunk,
         /// To be dropped when the chunk was consumed.
         permit: Permit,
@@ -33,7 +31,7 @@ struct Channel {
     waiting: VecDeque<Message>,
 }
 
-/// See the module's documentation.
+/// Aligns the barriers of a shard's input channels.
 pub struct Aligner {
     channels: Vec<Channel>,
     ready: VecDeque<Aligned>,
@@ -67,7 +65,7 @@ impl Aligner {
         self.channels.len()
     }
 
-    /// Takes a message of a channel. Barriers of different epochs on the channels are a broken invariant of the sender.
+    /// Accepts a message from a channel. Fails if the channels deliver barriers of different epochs.
     pub fn push(&mut self, channel: u32, message: Message, now_nanos: u64) -> Result<()> {
         let slot =
             self.channels.get_mut(channel as usize).ok_or_else(|| Error::internal(format!("message on unknown channel {channel}")))?;
@@ -83,17 +81,16 @@ impl Aligner {
         self.ready.pop_front()
     }
 
-    /// Whether `next` would give something.
+    /// Whether `next` would return an input.
     pub fn is_ready(&self) -> bool {
         !self.ready.is_empty()
     }
 
-    /// Messages that wait here.
+    /// Number of buffered messages.
     pub fn len(&self) -> usize {
         self.ready.len() + self.channels.iter().map(|c| c.waiting.len()).sum::<usize>()
     }
 
-    /// Whether nothing waits here.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -135,7 +132,7 @@ impl Aligner {
         self.release(now_nanos)
     }
 
-    /// Lets the channels go on up to their next barrier, after one has passed.
+    /// After a barrier, unblocks each channel up to its next barrier.
     fn release(&mut self, now_nanos: u64) -> Result<()> {
         self.channels.iter_mut().for_each(|c| c.past_barrier = false);
         for channel in 0..self.channels.len() {
@@ -176,7 +173,7 @@ mod tests {
         for seed in 0..300 {
             let mut random = eddyline_env::random::seeded(seed);
             let channels = random.random_range(1..5usize);
-            // A chunk's value tells channel, epoch and position.
+            // A chunk's value encodes channel, epoch and position.
             let mut streams: Vec<VecDeque<Message>> = Vec::new();
             let mut expected = 0;
             for channel in 0..channels {

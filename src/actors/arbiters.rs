@@ -11,14 +11,13 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 
-/// See the module's documentation.
+/// The threads that run shards.
 pub struct Arbiters {
     handles: Vec<ArbiterHandle>,
     system: Mutex<Option<(oneshot::Sender<()>, std::thread::JoinHandle<()>)>>,
 }
 
 impl Arbiters {
-    /// Starts so many arbiters.
     pub fn start(count: usize) -> Result<Self> {
         let (tx, rx) = std::sync::mpsc::channel();
         let (stop, stopped) = oneshot::channel::<()>();
@@ -26,7 +25,7 @@ impl Arbiters {
             let system = System::new();
             system.block_on(async move {
                 let arbiters: Vec<Arbiter> = (0..count.max(1)).map(|_| Arbiter::new()).collect();
-                // The starter waits for this message.
+                // The caller of `start` is waiting for this message.
                 let _ = tx.send(arbiters.iter().map(Arbiter::handle).collect::<Vec<_>>());
                 // An error means that the handle was dropped: stop too.
                 let _ = stopped.await;

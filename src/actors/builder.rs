@@ -1,8 +1,7 @@
-//! The builder: from jobs to running shards, all or none.
+//! Builds the shards of jobs, all or none.
 //!
-//! Takes the shards that are placed here, numbers the input channels, makes the operators, starts the tasks and waits until all have loaded their state. Shards that
-//! are placed elsewhere get a seat, so that this node's can send to them.
-//! Edges to receivers are connected later, by the tasks at their first barrier, when everything is registered.
+//! For each local shard it numbers the input channels, creates the operators and starts the task, then waits until all have loaded their
+//! state. Remote shards get only a route. Tasks connect their output edges at their first barrier, when all receivers are registered.
 
 use crate::aligner::Aligner;
 use crate::chain::{Chain, Failure, Surroundings};
@@ -31,14 +30,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
-/// A segment of a vector index has at most one part in so many of the memory for state. Its writer holds two during a rebuild.
+/// A vector index segment is limited to the state memory divided by this. Its writer holds two segments during a rebuild.
 const SEGMENT_SHARE: u64 = 4;
 
 /// What the shards of one build share.
 struct Plan {
     jobs: Vec<BuildJob>,
     attempt: u64,
-    /// Where the shards are, those of running upstreams included.
+    /// Shard placement, including that of running upstream jobs.
     places: Places,
     /// Edges that leave each fragment and whose both ends are being built.
     edges: BTreeMap<FragmentId, Vec<Edge>>,
@@ -49,14 +48,13 @@ struct Plan {
 }
 
 impl Plan {
-    /// Where the shards of a fragment are.
+    /// The node of each shard of a fragment.
     fn places(&self, fragment: FragmentId) -> Result<&[NodeId]> {
         let places = self.places.get(&fragment).filter(|places| !places.is_empty());
         places.map(Vec::as_slice).ok_or_else(|| Error::internal(format!("fragment {fragment} has no place")))
     }
 }
 
-/// A shard that was started.
 struct Started {
     entry: Arc<ShardEntry>,
     ready: oneshot::Receiver<()>,
@@ -73,7 +71,7 @@ impl Hub {
         let ids: Vec<JobId> = jobs.iter().map(|j| j.job.id).collect();
         let plan = self.plan(attempt, jobs, places)?;
         self.register(&plan, domain, attempt)?;
-        // What is in newer files than this node knows would look as if it had never been there.
+        // With an older store version, the state in newer files would appear to be missing.
         self.store().wait_for(version).await;
         let started = match self.start(&plan) {
             Ok(started) => started,
@@ -95,7 +93,7 @@ impl Hub {
         }
         let failed = {
             let mut registry = self.registry();
-            // One may have failed or been reset between its own start and the last one's.
+            // A job may have failed or been reset while the other shards were starting.
             let is_gone = ids.iter().any(|id| !registry.is_built_by(*id, attempt));
             let failure =
                 registry.fragments.values().filter(|f| ids.contains(&f.job)).flat_map(|f| &f.shards).find_map(|s| s.failure.lock().take());
@@ -127,7 +125,7 @@ impl Hub {
         }
     }
 
-    /// Ends what a build has started. Its jobs may have been reset meanwhile and be another build's by now.
+    /// Stops the shards of this attempt only: its jobs may have been reset and rebuilt by another attempt.
     async fn give_up(&self, jobs: &[JobId], attempt: u64) {
         let own: Vec<JobId> = {
             let registry = self.registry();
@@ -136,7 +134,7 @@ impl Hub {
         self.abandon(&own).await;
     }
 
-    /// Ends what was started of jobs and forgets them.
+    /// Stops the jobs' shards and unregisters the jobs.
     pub(crate) async fn abandon(&self, jobs: &[JobId]) {
         let shards: Vec<_> = {
             let mut registry = self.registry();
@@ -149,7 +147,7 @@ impl Hub {
         }
     }
 
-    /// Makes the jobs known, so that a reset finds them while they are being built.
+    /// Registers the jobs early, so that a reset finds them during the build.
     fn register(&self, plan: &Plan, domain: DomainId, attempt: u64) -> Result<()> {
         let mut registry = self.registry();
         if let Some(twice) = plan.jobs.iter().find(|b| registry.jobs.contains_key(&b.job.id)) {
@@ -232,7 +230,7 @@ impl Hub {
         .collect()
     }
 
-    /// The ways to all shards of a fragment.
+    /// Routes to all shards of a fragment.
     fn seats(self: &Arc<Self>, plan: &Plan, build: &BuildJob, fragment: &Fragment, started: &[Started]) -> Result<Vec<Seat>> {
         let places = plan.places(fragment.id)?;
         let seat = |(index, node): (usize, &NodeId)| {
@@ -366,7 +364,7 @@ impl Hub {
                 (Inlet::Source(Box::new(SourceInlet::new(job, opening, open, *offsets, rows, self.host().is_inline(), options))), None)
             }
             Head::Dml { .. } => {
-                // What follows is the row id, if there is one.
+                // The output adds the row id, if there is one.
                 let widths = (fragment.head_schema.fields().len(), fragment.output_schema().fields().len());
                 let (port, inlet): (DmlPort, DmlInlet) = DmlPort::new(self.config().dml_queue_bytes, widths, generation);
                 (Inlet::Dml(inlet), Some(port))
@@ -376,10 +374,10 @@ impl Hub {
     }
 }
 
-/// Runs a task until it ends or is stopped, and tells the hub if it ended as it should not.
+/// Runs a task until it exits or is stopped, and reports a failure or panic to the registry.
 async fn guarded(task: Task, ready: oneshot::Sender<()>, stop: CancellationToken, mut guard: Guard) {
     let run = AssertUnwindSafe(task.run(ready)).catch_unwind();
-    // The task and all it holds are dropped at the end of this statement, before the guard says that it has ended.
+    // The task is dropped at the end of this statement, before the guard signals its exit.
     let result = stop.run_until_cancelled(run).await;
     guard.is_over = true;
     let failure = match result {
@@ -390,7 +388,7 @@ async fn guarded(task: Task, ready: oneshot::Sender<()>, stop: CancellationToken
     guard.fail(failure);
 }
 
-/// Reports the end of a task, however it comes: also when its arbiter goes away under it.
+/// Signals a task's exit on drop, so also when its arbiter shuts down.
 struct Guard {
     hub: Arc<Hub>,
     job: JobId,
@@ -478,7 +476,7 @@ fn chain(spec: &ShardSpec<'_>, fragment: &Fragment, job: JobId) -> Result<(Chain
     Ok((chain, changes_level))
 }
 
-/// What a fragment is connected to, at its beginning or its end.
+/// The source or sink connector of a fragment.
 pub(crate) fn connector(fragment: &Fragment) -> Option<&ConnectorSpec> {
     match (&fragment.head, fragment.chain.last().map(|n| &n.kind)) {
         (Head::Source { spec, .. }, _) => Some(spec),

@@ -1,8 +1,7 @@
-//! The chain: drives the operators of a shard as their contract says, with one output chunk at a time.
+//! Drives the operators of a shard, one output chunk at a time.
 //!
-//! Level 0 is the head operator if the head has one (join, backfill). A chunk that a level emits is pushed into the next and worked off there before
-//! the level is stepped again; since the chain is straight, one position is all the bookkeeping. Errors and panics are
-//! caught at the call and attributed to the level, with a sample of the input that led to them.
+//! Level 0 is the head operator, if any (join, backfill). An emitted chunk is fully processed by the next level before its producer is
+//! stepped again; the chain is linear, so one position tracks this. Errors and panics are attributed to their level, with an input sample.
 
 use crate::dispatch::Outputs;
 use crate::expansion::Expansion;
@@ -21,19 +20,18 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Longest time that a task keeps its arbiter before others on it get a turn.
+/// How long a task may run before it yields to other tasks of its arbiter.
 const TURN_NANOS: u64 = 1_000_000;
-/// Rows of the sample in an attribution.
+/// Input rows included in a failure report.
 const SAMPLE_ROWS: usize = 3;
 /// A larger sample is left out.
 const SAMPLE_BYTES: usize = 1 << 20;
 
-/// A failure with whom it is attributed to.
+/// An error and the operator that caused it.
 #[derive(Debug)]
 pub struct Failure {
     /// Operator, with a sample of its input.
     pub operator: String,
-    /// What happened.
     pub error: Error,
 }
 
@@ -45,20 +43,20 @@ impl Failure {
     }
 }
 
-/// One operator with what the task keeps for it.
+/// One operator with its context and counters.
 struct Level {
     operator: Box<dyn Operator>,
     name: Arc<str>,
     figures: Arc<OperatorFigures>,
     cx: OpContext,
-    /// The chunk that is being worked off.
+    /// The input chunk being processed.
     sample: Option<Chunk>,
     rows_in: metrics::Counter,
     rows_out: metrics::Counter,
     is_sink: bool,
-    /// It can make any number of bytes of one row. A join watches its output itself.
+    /// Its output per input row is unbounded. Joins limit their own output.
     expands: bool,
-    /// Whether it has emitted something for the chunk that is being worked off.
+    /// Whether it has emitted output for the current input chunk.
     has_emitted: bool,
 }
 
@@ -69,33 +67,28 @@ impl Level {
     }
 }
 
-/// Everything around the operators of a shard.
+/// The outputs, state reader and counters that a shard's operators share.
 pub struct Surroundings {
-    /// Edges that leave.
     pub outputs: Outputs,
-    /// State that is read.
     pub reader: StateReader,
-    /// Rows in error.
     pub errors: ErrorLog,
-    /// Counters.
     pub figures: Arc<ShardFigures>,
-    /// Since when the task has its arbiter.
+    /// Start of the current time slice.
     pub turn_started: u64,
-    /// Time in which others had it while this task was in the middle of something.
+    /// Time spent yielded in the middle of an event.
     pub away_nanos: u64,
-    /// The job was dropped or has failed: nobody wants its results any more, only barriers have to pass.
+    /// The job was dropped or has failed: results are discarded, but barriers must still pass.
     pub forsaken: Arc<AtomicBool>,
-    /// Of the node.
+    /// Shared by all shards of the node.
     pub memory: Arc<StateMemory>,
 }
 
 impl Surroundings {
-    /// Whether there is nothing to do but to let barriers pass.
     pub fn is_forsaken(&self) -> bool {
         self.forsaken.load(Ordering::Relaxed)
     }
 
-    /// Lets other tasks of the arbiter go on, if this one had its turn.
+    /// Yields to other tasks of the arbiter if the time slice is used up.
     pub async fn breathe(&mut self) {
         let now = clock::monotonic_nanos();
         if now - self.turn_started > TURN_NANOS {
@@ -106,7 +99,7 @@ impl Surroundings {
     }
 }
 
-/// Gives way once; needs no runtime.
+/// Yields once; needs no runtime.
 pub async fn yield_once() {
     let mut yielded = false;
     futures::future::poll_fn(|cx| {
@@ -119,11 +112,11 @@ pub async fn yield_once() {
     .await
 }
 
-/// See the module's documentation.
+/// The operators of one shard, in dataflow order.
 #[derive(Default)]
 pub struct Chain {
     levels: Vec<Level>,
-    /// The job's number, for fail points.
+    /// The job id, for fail points.
     job: String,
     /// An operator itself has failed, as opposed to a read or a send on its behalf.
     is_broken: bool,
@@ -166,7 +159,6 @@ impl Chain {
         self.levels.len()
     }
 
-    /// Whether chunks just pass.
     pub fn is_empty(&self) -> bool {
         self.levels.is_empty()
     }
@@ -187,7 +179,7 @@ impl Chain {
         Ok(())
     }
 
-    /// Takes a chunk into a level and works it off, output included.
+    /// Pushes a chunk into a level and processes it to the end of the chain.
     pub async fn push(&mut self, level: usize, port: usize, chunk: Chunk, around: &mut Surroundings) -> Result<(), Failure> {
         if around.is_forsaken() {
             return Ok(());
@@ -200,7 +192,7 @@ impl Chain {
         self.drain(level, around).await
     }
 
-    /// Closes the epoch in every operator, first to last; what one emits goes through those behind it before they are closed.
+    /// Closes the epoch in every operator, first to last. An operator's output is processed downstream before the next one is closed.
     /// Returns the watermarks of the output.
     pub async fn barrier(
         &mut self,
@@ -224,17 +216,17 @@ impl Chain {
         Ok(watermarks)
     }
 
-    /// Whether time has changed something since the last call.
+    /// Whether the passage of time has changed an operator since the last call.
     pub fn take_changed(&mut self) -> bool {
         self.levels.iter_mut().fold(false, |any, level| std::mem::take(&mut level.cx.is_changed) | any)
     }
 
-    /// Tells the operators what happens at the inlet.
+    /// Notifies the operators of an event at the shard's input.
     pub fn observe(&mut self, event: InletEvent<'_>) {
         self.levels.iter_mut().for_each(|level| level.operator.observe(event));
     }
 
-    /// When an operator needs a barrier even if no row comes.
+    /// The next time at which an operator needs a barrier even without input.
     pub fn wake_at(&self) -> Option<u64> {
         self.levels.iter().filter_map(|level| level.operator.wake_at()).min()
     }
@@ -254,7 +246,7 @@ impl Chain {
         self.levels.first().is_none_or(|l| l.operator.is_backfilled())
     }
 
-    /// One piece of the head operator's background work; returns how many rows it gave.
+    /// Runs one step of the head operator's background work; returns the number of rows emitted.
     pub async fn background(&mut self, around: &mut Surroundings) -> Result<usize, Failure> {
         loop {
             match self.call(0, around, |operator, cx| operator.step(cx))? {
@@ -271,12 +263,12 @@ impl Chain {
         }
     }
 
-    /// Figures of the operators, in order.
+    /// Statistics of the operators, in order.
     pub fn figures(&self) -> Vec<Arc<OperatorFigures>> {
         self.levels.iter().map(|l| l.figures.clone()).collect()
     }
 
-    /// Notes the size of every operator's state; returns the bytes of all.
+    /// Records the state size of every operator; returns the total in bytes.
     pub fn measure_state(&self) -> u64 {
         let measure = |level: &Level| {
             let bytes = level.operator.memory_bytes() as u64;
@@ -287,7 +279,7 @@ impl Chain {
         self.levels.iter().map(measure).sum()
     }
 
-    /// Lets every operator keep a share of its state in memory. Only when a checkpoint was written.
+    /// Evicts each operator's cached state down to the fraction `share`. Valid only after a checkpoint was written.
     pub fn evict(&mut self, share: f64, around: &mut Surroundings) -> Result<(), Failure> {
         for level in 0..self.levels.len() {
             self.call(level, around, |operator, _| operator.evict((operator.memory_bytes() as f64 * share) as usize))?;
@@ -416,7 +408,7 @@ impl Chain {
     }
 }
 
-/// Sends what leaves the chain.
+/// Dispatches an output chunk.
 async fn emit(chunk: Chunk, around: &mut Surroundings) -> Result<(), Failure> {
     add(&around.figures.rows_out, chunk.num_rows() as u64);
     around.outputs.send(chunk).await.map_err(Failure::of_shard("Dispatch"))?;

@@ -1,6 +1,6 @@
-//! The collector of a domain: which barriers are in flight, which shards have passed them, which uploads are out.
+//! Tracks a domain's in-flight barriers and the shards that have acknowledged them.
 //!
-//! Pure bookkeeping, driven under the worker's lock. Invariant: every barrier is answered once, in order; after a failure nothing is.
+//! Does no I/O and runs under the registry's lock. Invariant: every barrier is reported once, in order, and none after a failure.
 
 use crate::message::Issued;
 use eddyline_types::{Epoch, JobId, ShardId};
@@ -11,14 +11,13 @@ use std::sync::Arc;
 struct Pending {
     issued: Arc<Issued>,
     jobs: Arc<[JobId]>,
-    /// Those that have not passed it.
+    /// Shards that have not acknowledged it.
     shards: BTreeSet<ShardId>,
     rows: u64,
 }
 
 /// A barrier that all shards have passed.
 pub struct Collected {
-    /// The barrier.
     pub issued: Arc<Issued>,
     /// Jobs that it was injected into.
     pub jobs: Arc<[JobId]>,
@@ -26,7 +25,7 @@ pub struct Collected {
     pub rows: u64,
 }
 
-/// See the module's documentation.
+/// Collects the barrier acknowledgements of one domain on this node.
 pub struct Collector {
     /// The build that it belongs to.
     pub attempt: u64,
@@ -37,19 +36,18 @@ pub struct Collector {
 }
 
 impl Collector {
-    /// Nothing in flight.
     pub fn new(attempt: u64) -> Self {
         Collector { attempt, failed: false, pending: VecDeque::new(), newest: Epoch::ZERO }
     }
 
-    /// A barrier was injected that these shards will pass. Gives it back at once if there are none and nothing is before it.
+    /// Registers an injected barrier. Returns it at once if `shards` is empty and no earlier barrier is pending.
     pub fn expect(&mut self, issued: Arc<Issued>, jobs: Arc<[JobId]>, shards: BTreeSet<ShardId>) -> Vec<Collected> {
         self.newest = issued.barrier.epoch;
         self.pending.push_back(Pending { issued, jobs, shards, rows: 0 });
         self.complete()
     }
 
-    /// A shard has passed a barrier.
+    /// Records a shard's acknowledgement; returns the barriers that are now complete.
     pub fn passed(&mut self, epoch: Epoch, shard: ShardId, rows: u64) -> Vec<Collected> {
         if let Some(pending) = self.pending.iter_mut().find(|p| p.issued.barrier.epoch == epoch)
             && pending.shards.remove(&shard)
@@ -59,18 +57,17 @@ impl Collector {
         self.complete()
     }
 
-    /// The domain failed: `true` the first time.
+    /// Marks the domain as failed; returns `true` the first time.
     pub fn fail(&mut self) -> bool {
         self.pending.clear();
         !std::mem::replace(&mut self.failed, true)
     }
 
-    /// Whether it failed.
     pub fn is_failed(&self) -> bool {
         self.failed
     }
 
-    /// Barriers that are in flight.
+    /// Number of uncollected barriers.
     pub fn in_flight(&self) -> usize {
         self.pending.len()
     }

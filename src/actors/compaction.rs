@@ -1,7 +1,7 @@
 //! `CompactionActor`: a shell that runs the store's compactions and garbage collection in the background.
 //!
-//! Ticks come as messages from a task of the shared runtime, and the work itself runs there too, so the actor never holds its arbiter. At most one compaction
-//! runs, and it is followed by a pause in proportion to its length, which bounds its share of a core. What it compacts is committed through meta.
+//! Ticks and the work itself run on the shared runtime, so the actor never blocks its arbiter. At most one compaction runs, followed by
+//! a pause proportional to its duration, which bounds its CPU share. Results are committed through meta.
 
 use crate::shard::post_tick;
 use crate::worker::Worker;
@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// The right to compact and to collect garbage, which one node holds at a time.
+/// The lease to compact and collect garbage, held by one node at a time.
 pub trait CompactorLease: DeletionAuthority + 'static {
     /// The number of the lease, if this node holds it.
     fn held(&self) -> Option<u64>;
@@ -26,16 +26,15 @@ pub trait CompactorLease: DeletionAuthority + 'static {
     fn commit(&self, lease: u64, delta: VersionDelta) -> BoxFuture<'_, Result<bool>>;
 }
 
-/// Settings, resolved.
 #[derive(Clone, Copy, Debug)]
 pub struct CompactionConfig {
-    /// How often it looks for work, at the least.
+    /// Longest interval between polls for work.
     pub interval: Duration,
-    /// How often it deletes objects that nothing names.
+    /// Interval between deletions of unreferenced objects.
     pub garbage_interval: Duration,
     /// Share of one core, 0 to 1.
     pub cpu_share: f64,
-    /// How long superseded rows of tables are kept whose past is; `None`: until the next compaction.
+    /// How long superseded rows are retained for time travel; `None`: until the next compaction.
     pub retention: Option<Duration>,
 }
 
@@ -45,13 +44,13 @@ impl Default for CompactionConfig {
     }
 }
 
-/// How much longer than a look for garbage the time until the next one is, at the least.
+/// The pause after a garbage collection, as a multiple of its duration.
 const GARBAGE_REST: u32 = 20;
-/// Dead files take room as long as it rests.
+/// Caps that pause, during which unreferenced files take up space.
 const GARBAGE_REST_MOST: Duration = Duration::from_secs(30);
-/// After a compaction has failed: the store is away or full, and files that wait call for the next one at once.
+/// Without a backoff, pending files would trigger immediate retries while the object store is unavailable or full.
 const FAILED_PAUSE: Duration = Duration::from_secs(1);
-/// Between two looks, however many files come.
+/// Applies however fast new files arrive.
 const LEAST_GAP: Duration = Duration::from_millis(20);
 
 struct Tick {
@@ -70,7 +69,7 @@ struct CompactionActor {
     is_collecting: Arc<AtomicBool>,
 }
 
-/// Says that nothing runs any more, also after a panic.
+/// Clears the flag on drop, also after a panic.
 struct Running(Arc<AtomicBool>);
 
 impl Drop for Running {
@@ -97,7 +96,7 @@ impl CompactionActor {
         if self.lease.held().is_none() && simulation::fail("lease.check").is_ok() {
             return;
         }
-        // Under a steady load compactions may not end for hours, and what they leave behind is much.
+        // Runs concurrently: under steady load, compaction may continue for hours and leave much garbage.
         if tick.collect_garbage && !self.is_collecting.swap(true, Ordering::AcqRel) {
             let (store, lease, running) = (self.store.clone(), self.lease.clone(), Running(self.is_collecting.clone()));
             spawn::task("garbage", async move {
@@ -117,7 +116,7 @@ impl CompactionActor {
     }
 }
 
-/// Deletes what nothing names; one call of the store deletes a bounded number. Returns when it may be time for the next look: each lists all objects.
+/// Deletes unreferenced objects in bounded batches, then pauses, because each pass lists all objects.
 async fn collect_garbage(store: &Store, lease: &dyn CompactorLease) {
     let start = clock::now();
     loop {
@@ -135,14 +134,14 @@ async fn collect_garbage(store: &Store, lease: &dyn CompactorLease) {
 
 /// Compacts until there is nothing to do or something fails.
 async fn compact(store: &Store, lease: &dyn CompactorLease, cpu_share: f64) {
-    // What is merged counts only under the lease that it began with.
+    // A compaction can commit only under the lease that it started with.
     while let Some(number) = lease.held() {
         let start = clock::now();
         let result = match store.compact_once().await {
             Ok(Some(delta)) => {
                 let committed = lease.commit(number, delta).await;
                 if !matches!(committed, Ok(true)) {
-                    // Until then the store starts no other compaction.
+                    // The store starts no other compaction until this one is abandoned.
                     store.abandon();
                 }
                 committed

@@ -15,7 +15,6 @@ use tokio::sync::mpsc;
 /// How much may be in flight on one channel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Budget {
-    /// Rows.
     pub rows: usize,
     /// Bytes of memory.
     pub bytes: usize,
@@ -27,7 +26,7 @@ impl Default for Budget {
     }
 }
 
-/// The account of one channel.
+/// Flow control state of one channel.
 #[derive(Debug)]
 pub struct Credits {
     budget: Budget,
@@ -47,19 +46,18 @@ pub struct Permit {
 #[derive(Debug)]
 enum Lender {
     Here(Arc<Credits>),
-    /// The sender's node has the permit under this number, and waits to hear of it.
+    /// The sending node holds the permit under this number until it is acknowledged.
     Elsewhere(mpsc::UnboundedSender<u64>, u64),
 }
 
 impl Permit {
-    /// Stands for a permit that another node holds. Its return is told to `receipts`: as many as there are permits.
+    /// A proxy for another node's permit. Dropping it sends `number` to `receipts`, so the permits bound that queue.
     pub fn of_elsewhere(receipts: mpsc::UnboundedSender<u64>, number: u64) -> Self {
         Permit { lender: Lender::Elsewhere(receipts, number), rows: 0, bytes: 0 }
     }
 }
 
 impl Credits {
-    /// An account with nothing in flight.
     pub fn new(budget: Budget) -> Arc<Self> {
         Arc::new(Credits { budget, rows: AtomicUsize::new(0), bytes: AtomicUsize::new(0), sender: AtomicWaker::new() })
     }
@@ -82,7 +80,7 @@ impl Credits {
                 return Poll::Ready(permit);
             }
             self.sender.register(cx.waker());
-            // A permit may have returned before the waker was there.
+            // A permit may have been released before the waker was registered.
             self.try_take(rows, bytes).map_or(Poll::Pending, Poll::Ready)
         })
         .await

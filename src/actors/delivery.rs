@@ -1,7 +1,7 @@
-//! Delivery: takes what is committed of a sink's log to its target.
+//! Delivers the committed part of a sink's log to its target.
 //!
-//! One task for each sink, on the shared runtime. It reads the log as any reader does, from where the target says that it stands, so neither a slow nor an absent target
-//! holds a barrier or an old version. Trouble is waited out, with a new connection each time; what was delivered is told to the log's writer, which drops it.
+//! One task per sink, on the shared runtime. It reads the log as an ordinary reader from the target's position, so a slow or unavailable
+//! target neither delays barriers nor pins an old version. Failures are retried on a new connection. The log's writer truncates what was delivered.
 //!
 //! A row that the target rejects is sent again, stops the sink, or becomes an error record, as `on_error` says. The record is durable before
 //! the row can no longer be sent again.
@@ -33,13 +33,13 @@ use tokio::sync::watch;
 
 /// Changes that are read at once, unless the writer wants more.
 const CHANGES: usize = 100_000;
-/// Bytes of them after which no more are read.
+/// A read stops after this many bytes.
 const BYTES: usize = 32 << 20;
 /// The same for a writer that waits for large batches.
 const LINGER_BYTES: usize = 256 << 20;
 /// Rejected rows that may wait to be recorded.
 const MAX_UNRECORDED: usize = 1000;
-/// First wait after a failure; twice as long each time.
+/// Doubles after each failure.
 const FIRST_WAIT: Duration = Duration::from_millis(250);
 const LONGEST_WAIT: Duration = Duration::from_secs(10);
 const SKIP_HINT: &str = "ALTER SINK ... SET on_error = 'record' skips such rows and keeps them in eddy_catalog.errors.";
@@ -52,35 +52,34 @@ pub fn targets() -> OpenSink {
     Arc::new(|opening| Box::pin(eddyline_connect::open_sink(opening)))
 }
 
-/// How a sink's delivery goes.
+/// Progress and status of a sink's delivery.
 #[derive(Debug, Default)]
 pub struct SinkFigures {
-    /// How far it is.
+    /// Progress shared with the sink operator.
     pub handover: Arc<Handover>,
-    /// Changes that the target took since the node started.
+    /// Changes that the target accepted since the node started.
     pub delivered: AtomicU64,
-    /// When all that was committed had been delivered, milliseconds since 1970.
+    /// When the backlog was last empty, in Unix milliseconds.
     pub caught_up_ms: AtomicU64,
-    /// Why it does not go on.
+    /// The error that currently blocks delivery.
     pub trouble: Mutex<Option<Error>>,
-    /// It waits for the user.
+    /// Stopped until the user resumes or alters the sink.
     stopped: AtomicBool,
 }
 
 /// One sink, as the system catalog shows it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SinkDetail {
-    /// Its job.
     pub job: JobId,
-    /// Changes that the target took since the node started.
+    /// Changes that the target accepted since the node started.
     pub delivered: u64,
-    /// Changes that wait for the target.
+    /// Changes not yet delivered.
     pub backlog: u64,
-    /// When all that was committed had been delivered, milliseconds since 1970; 0: not since the node started.
+    /// When the backlog was last empty, in Unix milliseconds; 0: not since the node started.
     pub caught_up_ms: u64,
-    /// Why it does not go on.
+    /// The error that currently blocks delivery.
     pub error: Option<String>,
-    /// It waits for the user.
+    /// Stopped until the user resumes or alters the sink.
     #[serde(deserialize_with = "since::<12, _, _>", serialize_with = "added_in::<12, _, _>")]
     pub is_stopped: bool,
 }
@@ -108,7 +107,7 @@ impl SinkFigures {
     }
 }
 
-/// See the module's documentation.
+/// The delivery task of one sink.
 pub struct Delivery {
     hub: Arc<Hub>,
     relation: ObjectId,
@@ -120,14 +119,14 @@ pub struct Delivery {
     figures: Arc<SinkFigures>,
 }
 
-/// A writer, and how far it is.
+/// An open writer and its position in the log.
 struct Target {
     writer: Box<dyn SinkWriter>,
     /// The position of the next change.
     next: i64,
     /// Changes that are written and not committed.
     uncounted: u64,
-    /// It will not be given a change twice.
+    /// The target stores its position, so no change is sent twice.
     keeps_position: bool,
     on_error: OnError,
 }
@@ -165,7 +164,7 @@ impl Delivery {
             let mut options = self.options.clone();
             let error = tokio::select! {
                 biased;
-                // What is on its way is asked for by the next writer.
+                // The next writer resumes from the target's position, which covers writes in flight.
                 Ok(()) = options.changed() => {
                     self.node.spec = options.borrow_and_update().clone();
                     self.options = options;
@@ -241,7 +240,7 @@ impl Delivery {
         }
     }
 
-    /// Writes so many changes, which end with a checkpoint, and commits them together.
+    /// Writes `count` changes, which end at a checkpoint, and commits them together.
     async fn send_transaction(&self, target: &mut Target, count: i64, rows: &metrics::Counter) -> Result<()> {
         let end = target.next + count;
         while target.next < end {
@@ -259,7 +258,7 @@ impl Delivery {
         Ok(())
     }
 
-    /// The target has all that was written for good.
+    /// Records that everything written is durable in the target.
     fn note_delivered(&self, target: &mut Target, rows: &metrics::Counter) {
         let taken = std::mem::take(&mut target.uncounted);
         self.figures.handover.delivered.store(target.next, Ordering::Relaxed);
@@ -300,7 +299,7 @@ impl Delivery {
 
     /// Writes a batch, in parts if the target rejects rows of it.
     async fn send(&self, target: &mut Target, batch: Changes, rows: &metrics::Counter) -> Result<()> {
-        // The last one is next.
+        // A stack: the last part is sent first.
         let mut parts = vec![batch];
         while let Some(changes) = parts.pop() {
             let count = changes.kinds.len();
@@ -320,7 +319,7 @@ impl Delivery {
                     continue;
                 }
                 Written::Stopped(error) => return self.stop(target, error).await,
-                // The first half is all of it if it has one row.
+                // A batch of one row is not split further.
                 Written::RejectedBatch(error) => (changes.part(0, count / 2).kinds.len() % count, vec![(0, error)]),
                 Written::RejectedRows(rejected) if target.on_error == OnError::Record => (0, rejected),
                 Written::RejectedRows(rejected) => (rejected.first().map_or(0, |(at, _)| versions_of(&changes, *at).start), rejected),
@@ -391,7 +390,7 @@ impl Delivery {
         versions.changed().await.map_err(|_| Error::cancelled("the store was closed"))
     }
 
-    /// The progress at a commit that has no source transaction in part, once the transaction that creates the sink has committed.
+    /// Progress at a commit without a partial source transaction, once the transaction that creates the sink has committed.
     async fn whole_progress(&self) -> Result<Option<Progress>> {
         let mut catalog = self.hub.config().catalog.clone();
         loop {
@@ -440,7 +439,7 @@ impl Delivery {
         }
         let all = compute::concat_batches(&self.changes.schema, &batches)?;
         let kinds = all.column(1).as_primitive::<Int16Type>();
-        // The new version of a row is told together with the old one.
+        // The old and new version of a row are sent in the same batch.
         let whole = if kinds.values().last() == Some(&change::BEFORE) { all.num_rows() - 1 } else { all.num_rows() };
         let positions = all.column(0).as_primitive::<Int64Type>();
         if whole == 0 || positions.value(0) != from || positions.value(whole - 1) != from + whole as i64 - 1 {

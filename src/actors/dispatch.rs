@@ -38,9 +38,7 @@ pub struct Outlet {
     pub shard: u32,
     /// The receiver's number of the channel.
     pub channel: u32,
-    /// The receiver.
     pub to: Arc<dyn Post>,
-    /// What may be in flight.
     pub credits: Arc<Credits>,
     pending: Vec<Chunk>,
     pending_rows: usize,
@@ -63,12 +61,12 @@ impl Outlet {
     }
 }
 
-/// The sending end of an edge.
+/// Routes a shard's output over one edge.
 pub struct EdgeOut {
     edge: Edge,
-    /// The job that receives.
+    /// The receiving job.
     job: JobId,
-    /// Columns that travel, if not all in order.
+    /// Column projection; `None`: all columns in order.
     columns: Option<Vec<usize>>,
     schema: SchemaRef,
     outlets: Vec<Outlet>,
@@ -176,7 +174,6 @@ pub struct Outputs {
 }
 
 impl Outputs {
-    /// Adds an edge.
     pub fn attach(&mut self, edge: EdgeOut) {
         self.edges.push(edge);
     }
@@ -197,12 +194,12 @@ impl Outputs {
         self.post_pending(TARGET_ROWS / 2).await
     }
 
-    /// Whether small pieces wait.
+    /// Whether any rows are buffered.
     pub fn has_pending(&self) -> bool {
         self.edges.iter().any(|e| e.outlets.iter().any(|o| o.pending_rows > 0))
     }
 
-    /// Sends what waits.
+    /// Sends all buffered rows.
     pub async fn flush(&mut self) -> Result<()> {
         self.post_pending(1).await
     }

@@ -1,4 +1,4 @@
-//! Asks an endpoint for the embeddings that one operator needs, beside its shard. It never gives up on an outage, and no barrier waits for it.
+//! Requests the embeddings of one operator in a background task. Outages are retried indefinitely and never delay a barrier.
 
 use crate::hub::Hub;
 use eddyline_connect::{Answer, Endpoint, with_hint};
@@ -14,14 +14,14 @@ use std::time::Duration;
 /// Opens the endpoint of a relation with the secrets that its options name.
 pub type OpenEndpoint = Arc<dyn Fn(ObjectId, &ConnectorSpec) -> Result<Endpoint> + Send + Sync>;
 
-/// The pause after a failure doubles from the first to the second.
+/// Initial and maximum backoff; it doubles after each failure.
 const PAUSES: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(10)];
 /// A request that takes longer shows in the job's status.
 const SLOW: Duration = Duration::from_secs(3);
-/// An endpoint that rejects this text rejects the options, not the rows.
+/// If the endpoint rejects this text too, the options are at fault and not the rows.
 const PROBE: &str = "test";
 
-/// See the module's documentation.
+/// Serves one operator's embedding queue.
 pub(crate) struct Embedder {
     hub: Arc<Hub>,
     job: JobId,
@@ -29,7 +29,7 @@ pub(crate) struct Embedder {
     queue: Arc<EmbeddingQueue>,
     /// Opened again after every failure: a secret may have been changed.
     endpoint: Option<Endpoint>,
-    /// By the rate limit, or the endpoint's own wish.
+    /// Earliest next request, set by the rate limit or by the endpoint.
     not_before: Instant,
     pause: Duration,
 }
@@ -59,7 +59,7 @@ impl Embedder {
         self.wait_for_backfill().await;
         let batch_size = Endpoint::batch_size(&self.spec);
         loop {
-            // Texts gather while the rate limit holds the next request back.
+            // Texts accumulate while the rate limit delays the request.
             clock::sleep_until(self.not_before).await;
             let mut batches = vec![std::future::poll_fn(|cx| self.queue.poll_texts(batch_size, cx)).await];
             while let Some(mut batch) = batches.pop() {

@@ -1,8 +1,8 @@
-//! Shards of other nodes: one link to each node carries what this node's shards send to those there, in order.
+//! Network exchange: one ordered link to each node carries the messages for its shards.
 //!
-//! A link is a stream of the node-to-node connection. Chunks hold their credit here until the receiver has consumed them, as between threads; barriers need none, and one
-//! for many channels travels once. A link that breaks is never mended: what was on its way is lost, so every job with a shard behind it fails, and its rebuild
-//! gets a new link. Messages name the build that made their receiver: what comes late from an earlier life meets nobody.
+//! A link is an RPC stream. A chunk holds its credit on the sender until the receiver has consumed it. Barriers need no credit, and one
+//! for many channels is sent once. A broken link is not reconnected: messages in flight are lost, so every job that uses it fails and its
+//! rebuild opens a new link. Messages carry the receiver's build attempt, so those for an earlier build are discarded.
 
 use crate::chain::Failure;
 use crate::credit::Permit;
@@ -21,20 +21,19 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// Number of the stream among the methods of a node.
+/// RPC method number of the exchange stream.
 pub const EXCHANGE: u32 = 0x200;
-/// How long a node may take nothing at all.
+/// How long a send may make no progress.
 const SEND_WAIT: Duration = Duration::from_secs(20);
-/// How long it takes to open a link, at most.
 const OPEN_WAIT: Duration = Duration::from_secs(5);
 
-/// How other nodes are reached.
+/// Resolves node ids to RPC peers.
 pub trait Directory: Send + Sync {
-    /// The way to a node, if it is known.
+    /// `None` if the node is unknown.
     fn peer(&self, node: NodeId) -> Option<Peer>;
 }
 
-/// For a node that is alone.
+/// The directory of a standalone server.
 pub struct Nobody;
 
 impl Directory for Nobody {
@@ -43,16 +42,15 @@ impl Directory for Nobody {
     }
 }
 
-/// A shard, as another node names it.
+/// Identifies a shard across nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Address {
-    /// The build that made it.
+    /// The build attempt that created it.
     pub built_by: u64,
-    /// Which.
     pub shard: ShardId,
 }
 
-/// What comes before the bytes of a message.
+/// Precedes the payload of each message.
 #[derive(Debug, Serialize, Deserialize)]
 enum Header {
     /// Rows follow.
@@ -74,11 +72,11 @@ pub struct Exchange {
 /// One direction to one node.
 struct Link {
     queue: mpsc::UnboundedSender<(Address, u32, Message)>,
-    /// Jobs that send to shards there, and how many ways of theirs there are; `None`: it broke.
+    /// Jobs that use the link, with their number of routes; `None`: the link is broken.
     jobs: Mutex<Option<BTreeMap<JobId, usize>>>,
 }
 
-/// The way to one shard.
+/// The address of a shard on another node.
 struct Remote {
     link: Arc<Link>,
     hub: Weak<Hub>,
@@ -89,7 +87,7 @@ struct Remote {
 impl Post for Remote {
     fn post(&self, input: Input) {
         let Input::Deliver { channel, message } = input else { return };
-        // Who posts after the end of the link may have been built when it broke, and nobody was told.
+        // A job that was being built when the link broke has not been reported as failed yet.
         if self.link.queue.send((self.address, channel, message)).is_err()
             && let Some(hub) = self.hub.upgrade()
         {
@@ -98,7 +96,7 @@ impl Post for Remote {
     }
 }
 
-/// A job that is not there any more does not fail with the node.
+/// Unregisters the route, so that a later link failure does not affect a removed job.
 impl Drop for Remote {
     fn drop(&mut self) {
         let mut jobs = self.link.jobs.lock();
@@ -117,12 +115,11 @@ fn broken(error: Error) -> Failure {
 }
 
 impl Exchange {
-    /// No link yet.
     pub fn new(directory: Arc<dyn Directory>) -> Self {
         Exchange { directory, links: Mutex::default() }
     }
 
-    /// The way to a shard of another node, for one of the job's shards here.
+    /// The address of a remote shard, for use by the job's local shards.
     pub fn post(&self, hub: &Arc<Hub>, node: NodeId, job: JobId, address: Address) -> Result<Arc<dyn Post>> {
         let mut links = self.links.lock();
         let joins = |link: &&Arc<Link>| link.jobs.lock().as_mut().map(|jobs| *jobs.entry(job).or_default() += 1).is_some();
@@ -142,7 +139,7 @@ impl Exchange {
     }
 }
 
-/// Carries messages until the link breaks or nobody can send any more.
+/// Forwards messages until the link breaks or all senders are dropped.
 async fn run(link: Weak<Link>, hub: Weak<Hub>, peer: Peer, messages: mpsc::UnboundedReceiver<(Address, u32, Message)>) {
     let result = carry(peer, messages).await;
     let jobs = link.upgrade().and_then(|link| link.jobs.lock().take());
@@ -158,7 +155,7 @@ async fn carry(peer: Peer, mut messages: mpsc::UnboundedReceiver<(Address, u32, 
     let mut stream = connection.open(EXCHANGE, Bytes::new(), OPEN_WAIT).await?;
     let peer_codec = stream.codec;
     let (sending, mut receiving) = stream.split();
-    // Dropped at the end, so that nobody waits for credits of a link that broke.
+    // Dropped on exit, which releases the credits of a broken link.
     let lent: Mutex<HashMap<u64, Permit>> = Mutex::default();
     let send = async {
         let (mut number, mut next) = (0, None);
@@ -228,7 +225,7 @@ pub(crate) async fn serve(hub: &Arc<Hub>, stream: &mut Stream) -> Result<()> {
             match header {
                 Header::Chunk { to, channel, number } => {
                     let permit = Permit::of_elsewhere(receipts.clone(), number);
-                    // A shard that was ended wants nothing; its permit returns.
+                    // The shard has stopped: dropping the message releases its permit.
                     let Some(post) = mailbox(to) else { continue };
                     let message = Message::Chunk(chunk_bytes::decode(rows)?, permit);
                     post.post(Input::Deliver { channel, message });

@@ -8,10 +8,10 @@ use eddyline_types::{Error, Result, SqlState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Shares of the process's memory limit: the expansion of one chunk from which a job is watched, and what it may then hold.
+/// Divisors of the process's memory limit: the expansion of one chunk at which monitoring starts, and the most that the job may then hold.
 const WATCHED_SHARE: u64 = 32;
 const HELD_SHARE: u64 = 3;
-/// The same for rows of at least `WIDE_ROW_BYTES`: more of their bytes are on their way between operators.
+/// The same for rows of at least `WIDE_ROW_BYTES`, of which more bytes are in flight between operators.
 const HELD_SHARE_OF_WIDE_ROWS: u64 = 4;
 const WIDE_ROW_BYTES: usize = 1024;
 /// Bytes that enter the operators of a watched shard between two measurements.
@@ -26,11 +26,11 @@ pub struct JobExpansion {
     grown: AtomicU64,
 }
 
-/// One shard's part.
+/// Tracks the expansion of input chunks in one shard.
 pub struct Expansion {
     job: Arc<JobExpansion>,
     limit: u64,
-    /// Bytes made of the current input chunk.
+    /// Bytes produced from the current input chunk.
     made: u64,
     is_expanding: bool,
     unmeasured: u64,

@@ -1,4 +1,4 @@
-//! Figures of a shard: what it did and how it spent its time. Written by its task, read by the system catalog and the metrics.
+//! Shard and operator statistics. Written by the shard's task, read by the system catalog and the metrics.
 
 use eddyline_protocol::codec::{added_in, since};
 use eddyline_protocol::control::JobFigure;
@@ -10,11 +10,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// Counters of one operator of one shard since it was built.
 #[derive(Debug, Default)]
 pub struct OperatorFigures {
-    /// `HashAgg 7`.
+    /// For example `HashAgg 7`.
     pub name: Arc<str>,
-    /// Rows that it took.
     pub rows_in: AtomicU64,
-    /// Rows that it put out.
     pub rows_out: AtomicU64,
     /// Time in its calls.
     pub busy_nanos: AtomicU64,
@@ -53,14 +51,14 @@ pub struct ShardFigures {
     pub embeddings: Vec<Arc<eddyline_operators::EmbeddingQueue>>,
 }
 
-/// The part of a shard's figures that goes into its job's metrics, at every barrier.
+/// Adds a shard's statistics to its job's metrics at every barrier.
 pub struct JobMetrics {
     busy: metrics::Gauge,
     blocked: metrics::Gauge,
     alignment: metrics::Gauge,
     state: metrics::Gauge,
     errors: metrics::Counter,
-    /// What was added so far: busy, blocked, alignment, state, errors.
+    /// Values reported so far: busy, blocked, alignment, state, errors.
     told: [u64; 5],
 }
 
@@ -101,13 +99,11 @@ impl Drop for JobMetrics {
 /// One shard, as the system catalog shows it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardDetail {
-    /// The job.
     pub job: eddyline_types::JobId,
     /// Fragment and position.
     pub shard: eddyline_types::ShardId,
     /// Head and chain, e.g. `Receive > HashAgg > Materialize`.
     pub operators: String,
-    /// Where it runs.
     pub node: eddyline_types::NodeId,
     /// Which arbiter runs it.
     pub arbiter: u32,
@@ -176,7 +172,7 @@ pub(crate) fn get(counter: &AtomicU64) -> u64 {
     counter.load(Ordering::Relaxed)
 }
 
-/// What one shard adds to its job's figures. Rows that travel between fragments of the job do not count.
+/// Adds a shard's statistics to its job's. Rows exchanged between fragments of the job are not counted.
 pub(crate) fn add_to_job(job: &mut JobFigure, shard: &ShardFigures, is_entry: bool, is_output: bool) {
     job.shards += 1;
     job.outage = job.outage.take().or_else(|| shard.embeddings.iter().find_map(|queue| queue.outage()));

@@ -21,12 +21,12 @@ pub trait Host: Send + Sync {
     fn threads(&self) -> u32;
 }
 
-/// Posts without a mailbox between.
+/// Sends straight to the task's inbox, without an actor.
 pub struct Direct(pub mpsc::UnboundedSender<Input>);
 
 impl Post for Direct {
     fn post(&self, input: Input) {
-        // A task that has ended wants no messages; dropping one returns its credit.
+        // If the task has exited, dropping the message releases its credit.
         let _ = self.0.send(input);
     }
 }

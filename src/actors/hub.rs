@@ -1,7 +1,7 @@
-//! The hub: what runs on this node, and the way between its shards and meta.
+//! The registry of this node's jobs and shards, and the link between them and meta.
 //!
-//! Shards report here (passed barriers, failures, rows in idle domains), connect their edges here, and meta's commands end here. One short lock guards the
-//! registry; it is never held across an await, and messages are posted under it only where their order matters (barriers).
+//! Shards report barriers, failures and new rows here and look up their receivers; meta's commands are executed here. One lock guards the
+//! entries. It is never held across an await, and messages are posted under it only where their order matters (barriers).
 //! Invariant: a job's shards are either all registered or none is.
 
 use crate::chain::Failure;
@@ -34,65 +34,58 @@ use tokio_util::sync::CancellationToken;
 pub struct Passed {
     /// The barrier's domain.
     pub domain: DomainId,
-    /// The build.
+    /// The domain's build attempt.
     pub attempt: u64,
     /// The barrier's epoch.
     pub epoch: Epoch,
-    /// Who.
     pub shard: ShardId,
-    /// Rows that entered the domain there.
+    /// Rows that entered the domain at this shard.
     pub rows: u64,
-    /// It is a backfill and has read all.
+    /// The shard has finished its backfill.
     pub is_backfilled: bool,
 }
 
-/// What the hub knows of a shard.
+/// A registered local shard.
 pub struct ShardEntry {
-    /// Who.
     pub shard: ShardId,
     /// Its mailbox.
     pub post: Arc<dyn Post>,
-    /// It has no input channels: barriers are put into it.
+    /// It has no input channels, so barriers are injected into it.
     pub is_root: bool,
-    /// Ends it.
     pub stop: CancellationToken,
-    /// Makes it do nothing but let barriers pass.
+    /// When set, the shard only forwards barriers.
     pub forsaken: Arc<AtomicBool>,
-    /// It has ended and dropped all it had.
+    /// Fires when the task has exited and released its resources.
     pub ended: CancellationToken,
-    /// Counters.
     pub figures: Arc<ShardFigures>,
-    /// Where it runs.
     pub arbiter: u32,
-    /// For backfills: the epoch by which all was read; 0: not yet.
+    /// The epoch at which its backfill finished; 0: not yet.
     pub backfilled_at: AtomicU64,
     /// Why it ended, if it failed.
     pub failure: Arc<Mutex<Option<Failure>>>,
-    /// Takes other options for its connector, if it has one.
+    /// Sends changed options to its connector, if any.
     pub options: watch::Sender<ConnectorSpec>,
-    /// How far its splits are, if it reads a source.
+    /// Split progress, if it reads a source.
     pub source: Option<(ObjectId, Arc<SourceFigures>)>,
-    /// How the delivery of its log goes, if it is a sink.
+    /// Delivery progress, if it is a sink.
     pub sink: Option<Arc<SinkFigures>>,
 }
 
-/// Where messages for a shard go.
+/// How to send to a local or remote shard.
 pub struct Seat {
     /// The shard's position.
     pub index: u32,
-    /// Its mailbox, or the way there.
     pub post: Arc<dyn Post>,
     /// Its number of each channel, by edge and sending shard.
     pub channels: BTreeMap<(EdgeId, u32), u32>,
 }
 
-/// What the hub knows of a fragment.
+/// A registered fragment.
 pub struct FragmentEntry {
-    /// Its job.
     pub job: JobId,
-    /// What leaves it.
+    /// Output schema.
     pub schema: SchemaRef,
-    /// Head and chain, for people.
+    /// Head and chain, for display.
     pub operators: String,
     /// Whether it reads another job's table.
     pub is_backfill: bool,
@@ -106,15 +99,13 @@ pub struct FragmentEntry {
     pub seats: Vec<Seat>,
 }
 
-/// What the hub knows of a job.
+/// A registered job.
 pub struct JobEntry {
-    /// Its graph.
     pub job: Arc<Job>,
-    /// The domain that it runs in.
     pub domain: DomainId,
-    /// The build of the domain.
+    /// The domain's build attempt.
     pub attempt: u64,
-    /// The build that made its shards: messages of other nodes for another one are not for them.
+    /// The attempt that created its shards. Remote messages for another attempt are discarded.
     pub built_by: u64,
     /// The generation of its epochs.
     pub generation: u64,
@@ -130,30 +121,26 @@ pub struct JobEntry {
 pub struct DomainEntry {
     /// Barriers in flight.
     pub collector: Collector,
-    /// Checkpoints on their way.
+    /// Checkpoints being uploaded.
     pub uploads: Option<Uploads>,
 }
 
-/// All that runs.
+/// The jobs, fragments and domains that run on this node.
 #[derive(Default)]
 pub struct Registry {
-    /// By id.
     pub jobs: BTreeMap<JobId, JobEntry>,
-    /// By id.
     pub fragments: BTreeMap<FragmentId, FragmentEntry>,
-    /// By id.
     pub domains: BTreeMap<DomainId, DomainEntry>,
-    /// Barriers that came from other nodes' shards before meta has told of them here.
+    /// Acknowledgements of barriers that arrived from remote shards before meta injected them here.
     early: Vec<Passed>,
 }
 
 impl Registry {
-    /// The fragments of a job.
     pub fn fragments_of(&self, job: JobId) -> impl Iterator<Item = &FragmentEntry> {
         self.fragments.values().filter(move |f| f.job == job)
     }
 
-    /// Forgets a job; gives back its shards.
+    /// Unregisters a job and returns its shards.
     pub fn remove(&mut self, job: JobId) -> Vec<Arc<ShardEntry>> {
         self.jobs.remove(&job);
         let shards = self.fragments_of(job).flat_map(|f| f.shards.clone()).collect();
@@ -173,14 +160,13 @@ impl Registry {
     }
 }
 
-/// See the module's documentation.
+/// Owns the shards of a node and reports their progress to meta.
 pub struct Hub {
     store: Store,
     config: WorkerConfig,
     events: mpsc::UnboundedSender<ExecutorEvent>,
     host: Box<dyn Host>,
     registry: Mutex<Registry>,
-    /// The way to shards of other nodes.
     pub(crate) exchange: Exchange,
     /// Memory for the state of all shards.
     pub(crate) memory: Arc<StateMemory>,
@@ -189,45 +175,42 @@ pub struct Hub {
 }
 
 impl Hub {
-    /// A hub with nothing running. Events are few: a bounded number for each barrier in flight.
+    /// An empty registry. `events` needs no bound: each barrier in flight causes a bounded number.
     pub fn new(store: Store, config: WorkerConfig, events: mpsc::UnboundedSender<ExecutorEvent>, host: Box<dyn Host>) -> Arc<Self> {
         let memory = StateMemory::new(config.state_bytes);
         let exchange = Exchange::new(config.directory.clone());
         Arc::new(Hub { store, config, events, host, registry: Mutex::default(), exchange, memory, built: watch::channel(0).0 })
     }
 
-    /// The store.
     pub fn store(&self) -> &Store {
         &self.store
     }
 
-    /// The settings.
     pub fn config(&self) -> &WorkerConfig {
         &self.config
     }
 
-    /// Where tasks run.
     pub fn host(&self) -> &dyn Host {
         self.host.as_ref()
     }
 
-    /// The registry, locked.
+    /// Locks the entries.
     pub fn registry(&self) -> parking_lot::MutexGuard<'_, Registry> {
         self.registry.lock()
     }
 
     fn tell(&self, event: ExecutorEvent) {
-        // Nobody listens any more when the node shuts down.
+        // The receiver is closed during shutdown.
         let _ = self.events.send(event);
     }
 
-    /// Rows wait at a job. `after`: the last barrier before them.
+    /// Notifies meta that a job has new rows. `after`: the last barrier before them.
     pub fn wake(&self, job: JobId, after: Option<Epoch>) {
         let after = after.filter(|_| self.store.snapshot().version().codec >= eddyline_protocol::codec::PACKED);
         self.tell(ExecutorEvent::Wake { job, after });
     }
 
-    /// The sending end of an edge for one shard; `None` if the receiver is gone (its job was dropped in the same breath).
+    /// The dispatcher of an edge for one shard; `None` if the receiving job was dropped concurrently.
     pub fn connect(&self, edge: &Edge, from: ShardId, senders: u32) -> Result<Option<EdgeOut>> {
         let registry = self.registry.lock();
         let sender =
@@ -282,7 +265,7 @@ impl Hub {
         let issued = Arc::new(Issued { attempt, barrier, issued_nanos: clock::monotonic_nanos() });
         let epoch = issued.barrier.epoch;
         let mut done = domain.collector.expect(issued.clone(), jobs, shards.iter().map(|s| s.shard).collect());
-        // Meta tells of barriers in their order: what is older belongs to a build that is over.
+        // Meta injects barriers in order, so older acknowledgements belong to an earlier build.
         for passed in early.extract_if(.., |p| p.epoch <= epoch).filter(|p| p.epoch == epoch && p.attempt == attempt) {
             done.extend(domain.collector.passed(epoch, passed.shard, passed.rows));
         }
@@ -292,7 +275,7 @@ impl Hub {
         self.collected(&mut registry, done);
     }
 
-    /// The mailbox of a shard that another node sends to, if it is the one that is meant.
+    /// The mailbox for a remote message, if the shard was created by that build attempt.
     pub(crate) fn mailbox(&self, built_by: u64, shard: ShardId) -> Option<Arc<dyn Post>> {
         let registry = self.registry.lock();
         let fragment = registry.fragments.get(&shard.fragment)?;
@@ -300,7 +283,7 @@ impl Hub {
         fragment.shards.iter().find(|s| s.shard == shard).map(|s| s.post.clone())
     }
 
-    /// Jobs were dropped: what their shards are doing must not hold the barrier back that ends them.
+    /// Cancels the work of dropped jobs, so that it does not delay the barrier that stops their shards.
     pub fn forsake(&self, jobs: &[JobId]) {
         let registry = self.registry.lock();
         for shard in registry.fragments.values().filter(|f| jobs.contains(&f.job)).flat_map(|f| &f.shards) {
@@ -308,7 +291,7 @@ impl Hub {
         }
     }
 
-    /// A shard has passed a barrier.
+    /// Records a shard's barrier acknowledgement.
     pub fn passed(self: &Arc<Self>, passed: Passed) {
         let mut registry = self.registry.lock();
         if passed.is_backfilled
@@ -336,7 +319,7 @@ impl Hub {
             self.tell(ExecutorEvent::Collected { domain: barrier.domain, attempt, epoch: barrier.epoch, backfilled, rows });
             if let Some(Mutation::Drop { jobs: dropped }) = barrier.mutation.as_deref() {
                 self.store.release(dropped.iter().filter_map(|job| registry.jobs.get(job)).flat_map(|e| &e.job.graph.tables).map(|t| t.id));
-                // Their shards end by themselves; those that wait for nothing more are let go here.
+                // Their shards exit by themselves; only the entries are removed here.
                 dropped.iter().for_each(|job| drop(registry.remove(*job)));
             }
             if !barrier.is_checkpoint() {
@@ -360,14 +343,14 @@ impl Hub {
         }
     }
 
-    /// Tells meta that the object store does not take a checkpoint.
+    /// Reports to meta that a checkpoint upload is stalled.
     pub fn stalled(&self, domain: DomainId, attempt: u64, error: Error) {
         tracing::warn!(%domain, %error, "a checkpoint cannot be written, trying again");
         metrics::counter!("eddyline_upload_retries_total").increment(1);
         self.tell(ExecutorEvent::Stalled { domain, attempt, error });
     }
 
-    /// A shard failed. While its job is being built, `build` tells; later meta is told, once for each build of the domain.
+    /// Handles a shard failure. During the build, `build` returns it; afterwards it is reported to meta, once per attempt.
     pub fn failed(&self, job: JobId, failure: &Failure) {
         let registry = self.registry.lock();
         let Some(entry) = registry.jobs.get(&job).filter(|e| e.is_built) else { return };
@@ -385,7 +368,7 @@ impl Hub {
         true
     }
 
-    /// Tells meta that a domain failed, unless it was told.
+    /// Reports a domain's first failure to meta.
     pub fn fail_domain(&self, domain: DomainId, attempt: u64, job: JobId, operator: String, error: Error) {
         let mut registry = self.registry.lock();
         let Some(entry) = registry.domains.get_mut(&domain) else { return };

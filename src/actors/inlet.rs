@@ -1,4 +1,4 @@
-//! Inlets: how rows enter the shards that have no input channels, from a source's reader or from DML statements.
+//! Input of shards without input channels: a source's reader or DML statements.
 //!
 //! A source's reader runs on the shared runtime a few batches ahead of the shard; its offsets are state, written at checkpoints in the
 //! epoch of the rows that they stand for. DML statements wait in a queue that is bounded by the bytes in it; each statement's chunks go
@@ -22,7 +22,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 
 /// Batches that a reader may be ahead of its shard.
 const BATCHES_AHEAD: usize = 2;
-/// Statements that are worked off in one go.
+/// Statements processed in one batch.
 const STATEMENTS_TOGETHER: usize = 256;
 
 /// What is needed to open a reader.
@@ -48,19 +48,19 @@ pub fn connectors() -> OpenSource {
     Arc::new(|o: SourceOpening| async move { eddyline_connect::open(&o.spec, ReaderStart::new(o.index, o.count, o.offsets)) }.boxed())
 }
 
-/// What an inlet gave.
+/// An event from a source reader or the DML queue.
 pub enum Inflow {
     /// From a source's reader, with the time at which it was read, in microseconds since 1970.
     Batch(SourceBatch, u64),
-    /// The reader is opened anew.
+    /// The reader was reopened.
     Restarted,
-    /// A bounded source has given its last row.
+    /// A bounded source is exhausted.
     Ended,
     /// Statements, in order.
     Statements(Vec<DmlRequest>),
 }
 
-/// See the module's documentation.
+/// Where a shard's rows come from.
 pub enum Inlet {
     /// Input comes over channels.
     Channels,
@@ -71,7 +71,7 @@ pub enum Inlet {
 }
 
 impl Inlet {
-    /// What is there now. Cancel-safe.
+    /// Returns available input without waiting. Cancel-safe.
     pub fn poll_now(&mut self, gate: &Gate) -> Result<Option<Inflow>> {
         match self {
             Inlet::Channels => Ok(None),
@@ -84,7 +84,7 @@ impl Inlet {
         matches!(self, Inlet::Source(source) if source.is_open)
     }
 
-    /// Waits for input; for ever if there will be none. Cancel-safe.
+    /// Waits for input; never returns if none will come. Cancel-safe.
     pub async fn wait(&mut self, gate: &Gate) -> Result<Inflow> {
         match self {
             Inlet::Channels => std::future::pending().await,
@@ -101,7 +101,7 @@ enum Feed {
 }
 
 impl Feed {
-    /// The next batch; for ever if there will be none. Cancel-safe.
+    /// The next batch; never returns if none will come. Cancel-safe.
     async fn next(&mut self, max_rows: usize) -> Result<Inflow> {
         match self {
             Feed::Closed => std::future::pending().await,
@@ -125,11 +125,11 @@ impl Drop for Feed {
     }
 }
 
-/// How far the splits of a source are read by one shard.
+/// One shard's progress in the splits of a source.
 pub struct SourceFigures {
     job: JobId,
     splits: Mutex<BTreeMap<String, SplitDetail>>,
-    /// The job's metric of what waits, once something is known, and this shard's part of it.
+    /// The job's lag gauge, once the lag is known, and this shard's contribution.
     lag: Mutex<Option<(metrics::Gauge, f64)>>,
     outage: Mutex<Option<String>>,
 }
@@ -137,9 +137,9 @@ pub struct SourceFigures {
 /// One split, as the system catalog shows it.
 #[derive(Clone, Debug, Default)]
 pub struct SplitDetail {
-    /// After the last row that the shard took.
+    /// The offset after the last row consumed.
     pub offset: String,
-    /// Where the offset will be when nothing waits, if it is known.
+    /// The split's end offset, if known.
     pub end: Option<String>,
 }
 
@@ -168,7 +168,7 @@ impl SourceFigures {
         }
     }
 
-    /// Why the reader cannot go on at the moment.
+    /// The error that currently blocks the reader.
     pub fn outage(&self) -> Option<String> {
         self.outage.lock().clone()
     }
@@ -199,20 +199,19 @@ pub struct SourceInlet {
     changed: Offsets,
     /// No rows until `Resume`.
     pub paused: bool,
-    /// Since when rows wait to be admitted by the store; `None`: they are.
+    /// Start of the wait for write admission; `None`: admitted.
     began: Option<clock::Instant>,
-    /// Other options, when there are.
+    /// Receives changed connector options.
     options: watch::Receiver<ConnectorSpec>,
     /// The reader has old options.
     stale: bool,
     /// See [`SourceBatch::is_open`].
     pub is_open: bool,
-    /// How far it is.
     pub figures: Arc<SourceFigures>,
 }
 
 impl SourceInlet {
-    /// A reader of a job that is not open yet.
+    /// The reader is not opened until `start`.
     pub fn new(
         job: JobId,
         opening: SourceOpening,
@@ -250,12 +249,12 @@ impl SourceInlet {
         self.opening.spec.has_watermark
     }
 
-    /// Whether its rows are packets of many changes.
+    /// Whether it is a CDC source, whose rows each pack many changes.
     pub fn is_capture(&self) -> bool {
         self.opening.spec.is_capture()
     }
 
-    /// Takes stored offsets, before `start`.
+    /// Restores stored offsets; call before `start`.
     pub fn restore(&mut self, rows: &RecordBatch) -> Result<()> {
         let (splits, offsets) = (text(rows, 0)?, text(rows, 1)?);
         for row in 0..rows.num_rows() {
@@ -347,7 +346,7 @@ impl SourceInlet {
 
     /// A new epoch: the store must admit its first rows.
     pub fn next_epoch(&mut self) {
-        // Who was not let in yet has waited since an earlier one.
+        // Keep the start of a wait that began in an earlier epoch.
         self.began.get_or_insert_with(clock::now);
     }
 }
@@ -356,15 +355,14 @@ fn text(rows: &RecordBatch, column: usize) -> Result<&StringArray> {
     rows.column(column).as_any().downcast_ref().ok_or_else(|| Error::corruption("a table of source offsets has a column that is not text"))
 }
 
-/// One statement's changes on their way to the shard.
+/// One statement's changes, queued for the shard.
 pub struct DmlRequest {
-    /// The rows.
     pub changes: DmlChanges,
-    /// Learns the epoch, or why there is none.
+    /// Receives the statement's epoch or an error.
     pub reply: oneshot::Sender<Result<Epoch>>,
-    /// Room in the queue; free when the rows were consumed.
+    /// Queue capacity, released when the rows are consumed.
     pub room: OwnedSemaphorePermit,
-    /// It is in the epoch that begins with this barrier: changes of other tables with it are.
+    /// The barrier that starts its epoch. All tables of a transaction use the same one.
     pub after: Epoch,
 }
 
@@ -376,7 +374,7 @@ pub struct DmlPort {
     room_kib: u32,
     /// Columns of new rows, and of stored ones.
     widths: (usize, usize),
-    /// The job's.
+    /// The job's generation.
     pub generation: u64,
 }
 
@@ -389,7 +387,7 @@ impl DmlPort {
         (port, DmlInlet { queue, early: None, passed: Epoch::ZERO, replies: Vec::new(), began: None })
     }
 
-    /// Whether changes are of the table as it is now: it may have been altered since they were computed.
+    /// Checks that the changes match the table, which may have been altered since they were computed.
     pub fn check(&self, changes: &DmlChanges) -> Result<()> {
         if changes.generation.is_some_and(|generation| generation != self.generation) {
             return Err(restarted());
@@ -402,14 +400,14 @@ impl DmlPort {
             .with_hint("Run the statement again."))
     }
 
-    /// Room for changes. Waits while the queue is full: the caller's statement timeout is the deadline.
+    /// Reserves queue capacity. Waits while the queue is full, up to the caller's statement timeout.
     pub async fn room(&self, changes: &DmlChanges) -> Result<OwnedSemaphorePermit> {
         let bytes: usize = changes.inserts.iter().chain(&changes.changes).map(|c| c.size_bytes()).sum();
         let kib = (bytes / 1024 + 1).min(self.room_kib as usize) as u32;
         self.room.clone().acquire_many_owned(kib).await.map_err(|_| restarted())
     }
 
-    /// Queues changes; the answer is their epoch.
+    /// Queues changes; the receiver yields their epoch.
     pub fn send(&self, changes: DmlChanges, room: OwnedSemaphorePermit, after: Epoch) -> Result<oneshot::Receiver<Result<Epoch>>> {
         let (reply, answer) = oneshot::channel();
         self.queue.send(DmlRequest { changes, reply, room, after }).map_err(|_| restarted())?;
@@ -417,23 +415,23 @@ impl DmlPort {
     }
 }
 
-/// The answer to statements whose job was rebuilt.
+/// The error for statements whose job was rebuilt.
 pub fn restarted() -> Error {
     let message = "the table's job was restarted before the statement's epoch was complete";
     Error::new(ErrorKind::Unavailable, SqlState::SERIALIZATION_FAILURE, message)
         .with_hint("Nothing of the statement was stored. Run it again.")
 }
 
-/// The statements of a table.
+/// The receiving end of a table's DML queue.
 pub struct DmlInlet {
     queue: mpsc::UnboundedReceiver<DmlRequest>,
-    /// The next one, if its epoch has not begun here.
+    /// The next statement, if its epoch has not begun in this shard.
     early: Option<DmlRequest>,
     /// The last barrier.
     passed: Epoch,
     /// Callers whose rows are in the current epoch.
     replies: Vec<oneshot::Sender<Result<Epoch>>>,
-    /// Since when rows wait to be admitted by the store; `None`: they are.
+    /// Start of the wait for write admission; `None`: admitted.
     began: Option<clock::Instant>,
 }
 
@@ -449,13 +447,13 @@ impl DmlInlet {
             self.early = Some(first);
         }
         match self.take(self.passed, STATEMENTS_TOGETHER) {
-            // The barrier is on its way.
+            // The barrier that starts the statement's epoch has not arrived yet.
             none if none.is_empty() => std::future::pending().await,
             statements => Ok(Inflow::Statements(statements)),
         }
     }
 
-    /// What waits and belongs to an epoch that begins with `upto` or before.
+    /// Dequeues statements whose epoch begins at `upto` or earlier.
     fn take(&mut self, upto: Epoch, limit: usize) -> Vec<DmlRequest> {
         let mut statements = Vec::new();
         while statements.len() < limit {
@@ -470,7 +468,7 @@ impl DmlInlet {
         statements
     }
 
-    /// What must be in the epoch that a barrier ends. The queue's room bounds it.
+    /// Dequeues the remaining statements of the closing epoch. Bounded by the queue's capacity.
     pub fn last_of_epoch(&mut self) -> Vec<DmlRequest> {
         self.take(self.passed, usize::MAX)
     }
@@ -482,11 +480,11 @@ impl DmlInlet {
 
     /// Tells the callers their epoch.
     pub fn end_epoch(&mut self, epoch: Epoch) {
-        // Who was not let in yet has waited since an earlier one.
+        // Keep the start of a wait that began in an earlier epoch.
         self.began.get_or_insert_with(clock::now);
         self.passed = epoch;
         for reply in self.replies.drain(..) {
-            // A caller that gave up is not interested.
+            // The caller may have been cancelled.
             let _ = reply.send(Ok(epoch));
         }
     }

@@ -1,7 +1,7 @@
-//! Memory of operator state: what all shards of a node hold together stays near a limit.
+//! Keeps the cached operator state of a node near a memory limit.
 //!
-//! A shard tells what it holds at every barrier. When all hold too much, each gives its part back at its next checkpoint: then its tables have all that it
-//! forgets. What is needed again is read from them.
+//! Each shard reports its usage at every barrier. Above the limit, each evicts proportionally at its next checkpoint, when its state
+//! tables hold everything evicted. Cache misses are read back from them.
 
 use crate::expansion::{Expansion, JobExpansion};
 use parking_lot::Mutex;
@@ -9,20 +9,20 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
-/// What is left of the limit after an eviction: it costs a copy of what stays, so it should not be needed at every checkpoint.
+/// Fraction of the limit to evict down to. Eviction copies the retained state, so it should not run at every checkpoint.
 const LEFT: f64 = 0.75;
 
-/// All shards of a node.
+/// State memory accounting for all shards of a node.
 pub struct StateMemory {
     limit: AtomicU64,
     held: AtomicU64,
-    /// The limit of the whole process while it holds more, or 0.
+    /// The process's memory limit while it is exceeded, otherwise 0.
     exceeded: AtomicU64,
     /// By job.
     expansions: Mutex<BTreeMap<String, Weak<JobExpansion>>>,
 }
 
-/// One shard's part.
+/// One shard's usage.
 pub struct Share {
     all: Arc<StateMemory>,
     held: u64,
@@ -39,17 +39,17 @@ impl StateMemory {
         })
     }
 
-    /// What all shards may hold together.
+    /// In bytes, for all shards together.
     pub fn limit(&self) -> u64 {
         self.limit.load(Ordering::Relaxed)
     }
 
-    /// Changes it; shards that hold too much then give it back at their next checkpoints.
+    /// Takes effect at each shard's next checkpoint.
     pub fn set_limit(&self, bytes: u64) {
         self.limit.store(bytes, Ordering::Relaxed);
     }
 
-    /// Says which limit the whole process is past or about to pass, if any.
+    /// Records the memory limit that the process exceeds or is about to exceed, if any.
     pub fn set_exceeded(&self, limit: Option<u64>) {
         self.exceeded.store(limit.unwrap_or(0), Ordering::Relaxed);
     }
@@ -59,12 +59,12 @@ impl StateMemory {
         Some(self.exceeded.load(Ordering::Relaxed)).filter(|limit| *limit > 0)
     }
 
-    /// What all shards hold.
+    /// Bytes used by all shards.
     pub fn held(&self) -> u64 {
         self.held.load(Ordering::Relaxed)
     }
 
-    /// What watches the expansion of input chunks in a new shard of a job.
+    /// Creates the expansion tracker for a new shard of a job.
     pub fn expansion(&self, job: &str) -> Expansion {
         let mut all = self.expansions.lock();
         all.retain(|_, shared| shared.strong_count() > 0);
@@ -73,14 +73,14 @@ impl StateMemory {
         Expansion::new(shared, eddyline_operators::process_memory_limit() as u64)
     }
 
-    /// The part of a new shard, which holds nothing yet.
+    /// Registers a new shard.
     pub fn share(self: &Arc<Self>) -> Share {
         Share { all: self.clone(), held: 0 }
     }
 }
 
 impl Share {
-    /// Takes note of what the shard holds. The share of it that may stay; `None`: all.
+    /// Records the shard's usage. Returns the fraction to retain; `None`: no eviction is needed.
     pub fn tell(&mut self, bytes: u64) -> Option<f64> {
         let change = bytes.wrapping_sub(std::mem::replace(&mut self.held, bytes));
         let all = self.all.held.fetch_add(change, Ordering::Relaxed).wrapping_add(change);

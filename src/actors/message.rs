@@ -9,12 +9,11 @@ use eddyline_protocol::watermark::Watermark;
 use eddyline_types::Chunk;
 use std::sync::Arc;
 
-/// A barrier with the numbers that its answers must carry.
+/// A barrier with the build attempt that its acknowledgements must carry.
 #[derive(Debug)]
 pub struct Issued {
     /// The build of the domain that it was injected into.
     pub attempt: u64,
-    /// The barrier.
     pub barrier: Barrier,
     /// When it was injected, by the monotonic clock.
     pub issued_nanos: u64,
@@ -31,14 +30,12 @@ pub enum Message {
     Barrier(Arc<Issued>),
 }
 
-/// What is put into a shard's mailbox.
 #[derive(Debug)]
 pub enum Input {
     /// From another shard.
     Deliver {
         /// The receiver's number of the channel.
         channel: u32,
-        /// The message.
         message: Message,
     },
     /// A barrier for a shard without input channels, from the worker.

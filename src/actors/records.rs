@@ -1,6 +1,6 @@
 //! Error records of one shard: collected while an epoch runs, written to the job's errors table at its barrier.
 //!
-//! At most `MAX_RECORDS_PER_EPOCH` records a shard and epoch are kept; the rest is counted and told in one more record.
+//! At most `MAX_RECORDS_PER_EPOCH` records are kept per shard and epoch; one extra record counts the rest.
 //! The id is a hash of the shard's operator and of what failed, so equal failures of one epoch are one record.
 //! Late rows are data: each is kept, and they are numbered.
 
@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use xxhash_rust::xxh3::Xxh3;
 
-/// See the module's documentation.
+/// Buffers a shard's error records for the current epoch.
 pub struct ErrorLog {
     job: JobId,
     shard: u32,

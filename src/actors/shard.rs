@@ -1,6 +1,6 @@
 //! `ShardActor`: the mailbox of a shard on an actix arbiter. A shell: its handler only hands messages to the task, which runs beside it on the same thread.
 //!
-//! The only file that calls `do_send`. That never waits and knows no bound: whoever posts a chunk holds its credit, and barriers are few.
+//! The only file that calls `do_send`, which is unbounded and never waits: credits bound the chunks, and barriers are few.
 //! `send` is never used: parked senders reorder, and awaiting the answer is stop-and-wait.
 
 use crate::message::{Input, Post};
@@ -13,14 +13,14 @@ impl Message for Input {
     type Result = ();
 }
 
-/// The task has ended: so does the actor.
+/// Stops the actor when its task has exited.
 struct Finished;
 
 impl Message for Finished {
     type Result = ();
 }
 
-/// See the module's documentation.
+/// Forwards mailbox messages to the shard's task.
 pub struct ShardActor {
     inbox: mpsc::UnboundedSender<Input>,
     task: Option<BoxFuture<'static, ()>>,
@@ -52,7 +52,7 @@ impl Handler<Input> for ShardActor {
     type Result = ();
 
     fn handle(&mut self, input: Input, _: &mut Self::Context) {
-        // A task that has ended wants no messages; dropping one returns its credit.
+        // If the task has exited, dropping the message releases its credit.
         let _ = self.inbox.send(input);
     }
 }
@@ -74,7 +74,7 @@ impl Post for Mailbox {
     }
 }
 
-/// Posts a tick to an actor that handles ticks; one tick at a time is under way, so there is nothing to bound.
+/// Posts a tick. Needs no bound, since only one tick is in flight at a time.
 pub(crate) fn post_tick<A, M>(to: &Addr<A>, tick: M)
 where
     A: Actor<Context = Context<A>> + Handler<M>,

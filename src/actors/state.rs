@@ -18,18 +18,18 @@ use std::sync::Arc;
 
 /// Batches that a scan on the shared runtime may be ahead.
 const SCAN_AHEAD: usize = 4;
-/// Keys of one read: the blocks that they are in are in memory together.
+/// Bounds memory: the blocks of all keys in one read are loaded together.
 const KEYS_PER_READ: usize = 1 << 11;
-/// Prefixes with more rows than fill these blocks are streamed.
+/// Prefixes that span more blocks are streamed.
 const BLOCKS_PER_READ: usize = 1 << 10;
 /// A page of wide rows ends early.
 const PAGE_BYTES: usize = 16 << 20;
 
-/// Where the rows of a job are let into the store.
+/// Applies the store's write backpressure to a job's input.
 #[derive(Clone)]
 pub struct Gate {
     store: Store,
-    /// The job's own.
+    /// The job's tables.
     tables: Arc<[TableId]>,
 }
 
@@ -60,22 +60,19 @@ impl StateReader {
         StateReader { store, gate, tables, vnodes, inline, base, last_barrier: base }
     }
 
-    /// The store.
     pub fn store(&self) -> &Store {
         &self.store
     }
 
-    /// Where the job's rows are let in.
     pub fn gate(&self) -> &Gate {
         &self.gate
     }
 
-    /// A table that the shard knows.
     pub fn table(&self, id: TableId) -> Result<&Arc<TableDesc>> {
         self.tables.get(&id).ok_or_else(|| Error::internal(format!("table {id} is not a table of this job")))
     }
 
-    /// The answer to a request, in one or more parts; the last one says so.
+    /// Serves a request in one or more parts; the last one is flagged.
     pub async fn answer(&self, request: StateRequest) -> Result<BoxStream<'static, Result<StateRows>>> {
         match request {
             StateRequest::Load(table) => self.load(table, self.range(None)),
@@ -217,7 +214,7 @@ impl StateReader {
     }
 }
 
-/// Keys that are read together.
+/// Splits keys into batches of `KEYS_PER_READ`.
 fn parts(keys: &BinaryArray) -> Vec<BinaryArray> {
     (0..keys.len()).step_by(KEYS_PER_READ).map(|at| keys.slice(at, KEYS_PER_READ.min(keys.len() - at))).collect()
 }

@@ -23,10 +23,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
-/// Who a task is.
+/// Identifies a task's shard and job.
 #[derive(Clone, Debug)]
 pub struct Identity {
-    /// The job.
     pub job: JobId,
     /// Fragment and position.
     pub shard: ShardId,
@@ -38,35 +37,26 @@ pub struct Identity {
     pub is_backfill: bool,
 }
 
-/// See the module's documentation.
+/// The event loop of one shard.
 pub struct Task {
-    /// Who it is.
     pub identity: Identity,
-    /// Its mailbox.
     pub inbox: mpsc::UnboundedReceiver<Input>,
-    /// Its input channels.
     pub aligner: Aligner,
-    /// Its other input.
     pub inlet: Inlet,
     /// Level of the chain that takes DML changes with all stored columns: behind the row id.
     pub changes_level: usize,
-    /// Its operators.
     pub chain: Chain,
-    /// What the operators work with.
     pub around: Surroundings,
     /// Edges inside the job, to be attached before the first event.
     pub edges: Vec<Edge>,
-    /// The worker.
     pub hub: Arc<Hub>,
     /// Has passed its first barrier.
     pub started: bool,
     /// Rows that entered the domain here, in this epoch.
     pub entered: u64,
-    /// The domain was told in this epoch that something entered.
+    /// Meta was already notified of input in this epoch.
     pub woke: bool,
-    /// Its job's metrics.
     pub metrics: JobMetrics,
-    /// Its part of the memory for state.
     pub memory: Share,
 }
 
@@ -77,16 +67,16 @@ enum Event {
     Timer,
     Inflow(Inflow),
     Background,
-    /// Nobody can send any more.
+    /// All senders were dropped.
     Closed,
 }
 
 impl Task {
-    /// Loads the state, says so on `ready`, and runs until a barrier drops the job or nobody can send any more.
+    /// Loads the state, signals `ready`, and runs until a barrier drops the job or all senders are dropped.
     pub async fn run(mut self, ready: oneshot::Sender<()>) -> Result<(), Failure> {
         self.around.turn_started = clock::monotonic_nanos();
         self.load().await?;
-        // Nobody waits if the build was given up; the worker then ends this task.
+        // The receiver is gone if the build was aborted; the worker then stops this task.
         let _ = ready.send(());
         loop {
             let event = self.next().await?;
@@ -116,7 +106,7 @@ impl Task {
         Ok(())
     }
 
-    /// The next thing to do. Messages go first, then rows that wait at the inlet, then background work; when there is nothing, small pieces are sent off.
+    /// The next event, by priority: messages, source or DML input, background work. Flushes buffered output when idle.
     async fn next(&mut self) -> Result<Event, Failure> {
         if self.inlet.is_open() {
             let inflow = self.inlet.wait(self.around.reader.gate()).await;
@@ -180,10 +170,10 @@ impl Task {
         }
     }
 
-    /// Whether the task goes on.
+    /// Returns whether the task continues.
     async fn handle(&mut self, event: Event) -> Result<bool, Failure> {
-        // A new job's own channels must be there before anything makes it emit: its first barrier, or a chunk of a backfill that passed its own
-        // first barrier already. All shards of the job are known by now.
+        // A new job's edges must be connected before it can emit: at its first barrier, or at a chunk from a backfill that has already
+        // passed that barrier. All shards of the job are registered by now.
         let edges = std::mem::take(&mut self.edges);
         self.connect(edges).map_err(Failure::of_shard("Dispatch"))?;
         match event {
@@ -244,7 +234,7 @@ impl Task {
                     source.advance(batch.offsets, batch.ends, batch.outage);
                     source.is_open = batch.is_open;
                     if source.is_capture() {
-                        // Few rows, but large ones: they must not wait for more.
+                        // These rows are few but large, so they must not be buffered.
                         self.around.outputs.flush().await.map_err(Failure::of_shard("Dispatch"))?;
                     }
                 }
@@ -278,7 +268,7 @@ impl Task {
         Ok(())
     }
 
-    /// Counts rows that enter the domain; the first thing of an epoch wakes an idle domain.
+    /// Counts rows that enter the domain; the first input of an epoch wakes an idle domain.
     fn enter(&mut self, rows: usize, wakes: bool) {
         if !self.woke && (rows > 0 || wakes) {
             self.woke = true;
@@ -378,7 +368,7 @@ impl Task {
         Ok(())
     }
 
-    /// Takes note of the size of the state, and makes room if all shards hold too much.
+    /// Records the state size, and evicts if the node is over its limit.
     fn measure(&mut self, is_checkpoint: bool) -> Result<(), Failure> {
         let mut bytes = self.chain.measure_state();
         if let Some(share) = self.memory.tell(bytes).or_else(|| failpoint::hit("actors_evict").then_some(0.3))
@@ -435,7 +425,7 @@ struct Group {
     watermark: WatermarkEffect,
     warnings: Vec<ErrorRecord>,
     replies: Vec<oneshot::Sender<Result<Epoch>>>,
-    /// Room in the queue, free when the group was consumed.
+    /// Queue capacity, released when the batch is consumed.
     _rooms: Vec<tokio::sync::OwnedSemaphorePermit>,
 }
 

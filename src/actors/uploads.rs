@@ -1,8 +1,8 @@
-//! Uploads of one domain's checkpoints: several at once, answered in order.
+//! Uploads a domain's checkpoints concurrently and reports them in epoch order.
 //!
-//! One task on the shared runtime for each build of a domain. It starts uploads in the order of their epochs (the store gives each the rows that no earlier one
-//! took) and answers in that order. It ends when its queue is closed or it is told to stop; a failed upload fails the domain,
-//! but for a store that is away or full: that is no fault of a job, and is waited for.
+//! One task per build of a domain, on the shared runtime. Uploads start in epoch order, since each takes the rows that no earlier one took.
+//! The task exits when its queue closes or it is stopped. A failed upload fails the domain, unless the object store is unavailable or
+//! full: that is no job's fault and is retried.
 
 use crate::hub::Hub;
 use eddyline_env::{clock, failpoint};
@@ -14,23 +14,22 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-/// First wait before a store that is away is tried again; twice as long each time.
+/// Doubles after each failure.
 const FIRST_WAIT: Duration = Duration::from_millis(100);
 const LONGEST_WAIT: Duration = Duration::from_secs(5);
-/// An upload that takes longer is reported as stalled: meta then pauses the sources and waits, where it would roll back and start again.
+/// A longer upload is reported as stalled, so that meta pauses the sources and waits instead of rolling back.
 const SLOW: Duration = Duration::from_secs(60);
 
 /// A checkpoint that all shards have passed.
 pub struct Checkpoint {
-    /// Its epoch.
     pub epoch: Epoch,
     /// All tables of the domain's jobs.
     pub tables: Vec<TableId>,
-    /// Who is named if it fails.
+    /// The job to which a failure is attributed.
     pub job: JobId,
 }
 
-/// The handle of the task.
+/// Handle of the upload task.
 pub struct Uploads {
     queue: mpsc::UnboundedSender<Checkpoint>,
     stop: CancellationToken,
@@ -38,27 +37,26 @@ pub struct Uploads {
 }
 
 impl Uploads {
-    /// Starts the task.
     pub fn start(hub: &Arc<Hub>, domain: DomainId, attempt: u64) -> Self {
         let (queue, checkpoints) = mpsc::unbounded_channel();
         let (stop, ended) = (CancellationToken::new(), CancellationToken::new());
         let (stopped, guard, owner) = (stop.clone(), ended.clone().drop_guard(), hub.clone());
         let work = async move {
             let _ended = guard;
-            // Cancelled in the middle: files may be left that nothing names; garbage collection finds them.
+            // Cancellation may leave unreferenced files, which garbage collection deletes.
             stopped.run_until_cancelled(run(&owner, domain, attempt, checkpoints)).await;
         };
         hub.host().io("uploads", Box::pin(work));
         Uploads { queue, stop, ended }
     }
 
-    /// Queues a checkpoint. Checkpoints in flight are bounded by the barriers that meta lets be in flight.
+    /// Queues a checkpoint. Meta bounds the number in flight.
     pub fn push(&self, checkpoint: Checkpoint) {
-        // A task that has failed has told so.
+        // A failed task has already reported its error.
         let _ = self.queue.send(checkpoint);
     }
 
-    /// Makes the task end; `ended` tells when it has.
+    /// Stops the task; the returned token fires when it has exited.
     pub fn stop(&self) -> CancellationToken {
         self.stop.cancel();
         self.ended.clone()

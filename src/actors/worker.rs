@@ -24,18 +24,16 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// Settings, resolved.
 #[derive(Clone)]
 pub struct WorkerConfig {
     /// This node.
     pub node: NodeId,
-    /// How other nodes are reached.
     pub directory: Arc<dyn Directory>,
     /// Threads that run shards: one for each core.
     pub arbiters: usize,
-    /// What may be in flight on one channel.
+    /// Flow control limit per channel.
     pub budget: Budget,
-    /// Rows of a source's batches.
+    /// Rows per source batch.
     pub source_rows: usize,
     /// Rows that a backfill reads at a time.
     pub backfill_rows: usize,
@@ -43,9 +41,9 @@ pub struct WorkerConfig {
     pub dml_queue_bytes: usize,
     /// How long a statement waits for a table whose job is being rebuilt.
     pub dml_wait: Duration,
-    /// Bytes of memory for the state of all operators; what is beyond is read from its tables when it is needed.
+    /// Memory for the cached state of all operators; the rest is read from state tables on demand.
     pub state_bytes: u64,
-    /// Whether tables and views can be read as they were.
+    /// Whether time travel is enabled.
     pub keeps_past: bool,
     /// Tells sinks when their input has only part of a transaction.
     pub catalog: tokio::sync::watch::Receiver<Arc<Catalog>>,
@@ -81,25 +79,24 @@ impl Default for WorkerConfig {
     }
 }
 
-/// A split of a source and who reads it, as the system catalog shows it.
+/// A source split and the job that reads it, as the system catalog shows it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SourceDetail {
     /// The source or table.
     pub source: ObjectId,
-    /// Who reads it.
     pub job: JobId,
     /// A partition, a file, ... Empty if the reader has an outage and no split yet.
     pub split: String,
-    /// After the last row that was read.
+    /// The offset after the last row read.
     pub offset: String,
-    /// Where the offset will be when nothing waits, if it is known.
+    /// The split's end offset, if known.
     pub end: Option<String>,
-    /// Why the reader cannot go on at the moment.
+    /// The error that currently blocks the reader.
     #[serde(deserialize_with = "since::<12, _, _>", serialize_with = "added_in::<12, _, _>")]
     pub outage: Option<String>,
 }
 
-/// The handle. Cheap to clone.
+/// Handle of a node's stream engine. Cheap to clone.
 #[derive(Clone)]
 pub struct Worker {
     hub: Arc<Hub>,
@@ -108,7 +105,7 @@ pub struct Worker {
 }
 
 impl Worker {
-    /// Starts the threads; nothing is built yet. `events` is how meta hears of it. Must be called where `eddyline_env::spawn` finds a runtime.
+    /// Starts the threads. Reports to meta through `events`. Must be called where `eddyline_env::spawn` finds a runtime.
     pub fn start(config: WorkerConfig, store: Store, events: mpsc::UnboundedSender<ExecutorEvent>) -> Result<Worker> {
         if simulation::is_on() {
             return Ok(Worker { hub: Hub::new(store, config, events, Box::new(OneThread)), arbiters: None });
@@ -135,13 +132,13 @@ impl Worker {
         crate::exchange::serve(&self.hub, stream).await
     }
 
-    /// Whether statements for all these tables are taken here, now.
+    /// Whether the DML queues of all these tables are currently on this node.
     pub fn has_queues(&self, tables: &[ObjectId]) -> bool {
         let registry = self.hub.registry();
         tables.iter().all(|table| registry.jobs.get(&JobId::from(*table)).is_some_and(|e| e.is_built && e.dml.is_some()))
     }
 
-    /// Figures by job.
+    /// Statistics by job.
     pub fn figures(&self) -> JobFigures {
         self.hub.figures()
     }
@@ -156,7 +153,7 @@ impl Worker {
         self.hub.shards()
     }
 
-    /// Tells running connectors the options that the catalog has for them.
+    /// Passes the catalog's current options to running connectors.
     pub fn configure(&self, catalog: &Catalog) {
         let mut registry = self.hub.registry();
         let mut specs = BTreeMap::new();
@@ -174,7 +171,7 @@ impl Worker {
         }
     }
 
-    /// How far all jobs are with the splits of the sources that they read.
+    /// Progress of every job in its source splits.
     pub fn sources(&self) -> Vec<SourceDetail> {
         let registry = self.hub.registry();
         let mut details = Vec::new();
@@ -265,7 +262,7 @@ impl Hub {
 
     /// Puts changes into the jobs of tables, all into one epoch.
     pub async fn write(&self, mut changes: Vec<(ObjectId, DmlChanges)>) -> Result<Written> {
-        // Room is taken in one order by everybody: nobody waits for somebody who waits for him.
+        // Reserve queue capacity in a fixed order to avoid deadlocks.
         changes.sort_by_key(|(relation, _)| *relation);
         let mut requests = Vec::new();
         for (relation, changes) in changes {
@@ -325,7 +322,7 @@ impl Hub {
         })
     }
 
-    /// Figures by job.
+    /// Statistics by job.
     pub fn figures(&self) -> JobFigures {
         let registry = self.registry();
         let mut figures = JobFigures::new();
@@ -336,7 +333,6 @@ impl Hub {
         figures
     }
 
-    /// All shards.
     pub fn shards(&self) -> Vec<ShardDetail> {
         let registry = self.registry();
         let mut details = Vec::new();

@@ -1,4 +1,4 @@
-//! The seam to the session crate: what a connection needs of a session, so that it can be tested without an engine.
+//! The interface to the session crate, as traits so that connections can be tested without an engine.
 
 use crate::encode::Presentation;
 use arrow::array::{ArrayRef, RecordBatch};
@@ -14,40 +14,38 @@ use std::future::Future;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// What opens sessions: [`Frontend`], or a fake.
+/// Opens sessions: [`Frontend`], or a fake.
 pub trait Engine: Clone + Send + Sync + 'static {
-    /// Its sessions.
     type Client: Client;
-    /// How a user proves who he is; `None`: nobody has to.
+    /// Starts a SCRAM exchange; `None`: no authentication is required.
     fn challenge(&self, user: &str) -> Result<Option<Exchange>> {
         let _ = user;
         Ok(None)
     }
-    /// Waits until somebody may try; he has to be refused, or let in, before this is dropped.
+    /// Waits for the login throttle. Hold the permit until the login is accepted or rejected.
     fn login_turn(&self, peer: IpAddr) -> impl Future<Output = Option<Turn>> + Send {
         let _ = peer;
         std::future::ready(None)
     }
-    /// The answer to somebody who could not.
+    /// The error for a failed login.
     fn refuse_login(&self, user: &str, peer: IpAddr) -> impl Future<Output = Error> + Send {
         let _ = peer;
         std::future::ready(Error::internal(format!("nobody asked {user} for a password")))
     }
-    /// What clients may talk over.
+    /// The TLS configuration, if any.
     fn tls(&self) -> Option<Arc<ServerTls>> {
         None
     }
-    /// Opens a session.
     fn open(&self, options: SessionOptions) -> Result<Self::Client>;
-    /// Cancels what a session runs.
+    /// Cancels a session's running statement.
     fn cancel(&self, key: CancelKey);
-    /// Ends what all sessions run.
+    /// Cancels the statements of all sessions.
     fn shutdown(&self);
-    /// Sessions at a time.
+    /// Maximum number of concurrent sessions.
     fn max_sessions(&self) -> usize;
 }
 
-/// A session: [`Session`], or a fake. Calls mean what they mean there.
+/// A session: [`Session`], which documents the methods, or a fake.
 pub trait Client: Send + 'static {
     /// A parsed statement.
     type Statement: Clone + Send + Sync + 'static;
@@ -58,15 +56,15 @@ pub trait Client: Send + 'static {
     fn cancel_key(&self) -> CancelKey;
     /// For ReadyForQuery.
     fn transaction_status(&self) -> TransactionStatus;
-    /// Pays for what it sends.
+    /// The memory account charged for the client's messages.
     fn account(&self) -> Account {
         Budget::new(usize::MAX / 4).account("test")
     }
-    /// How long the client may say nothing before its connection ends.
+    /// The idle timeout.
     fn silence_limit(&self) -> Option<TimeLimit> {
         None
     }
-    /// How long a statement may take.
+    /// The statement timeout.
     fn statement_limit(&self) -> Option<TimeLimit> {
         None
     }
@@ -80,9 +78,9 @@ pub trait Client: Send + 'static {
     }
     /// Splits a text into statements.
     fn parse(&self, sql: &str) -> Result<Vec<Self::Statement>>;
-    /// The statements of one text begin.
+    /// Begins the implicit transaction of a multi-statement query or pipeline.
     fn begin_text(&mut self);
-    /// They are over.
+    /// Ends the implicit transaction.
     fn end_text(&mut self) -> impl Future<Output = Result<()>> + Send;
     /// Binds a statement.
     fn prepare(
@@ -90,7 +88,6 @@ pub trait Client: Send + 'static {
         statement: &Self::Statement,
         hints: &[Option<DataType>],
     ) -> impl Future<Output = Result<Arc<Self::Prepared>>> + Send;
-    /// Runs it.
     fn execute(&mut self, prepared: &Self::Prepared, parameters: &[ArrayRef]) -> impl Future<Output = Result<Outcome>> + Send;
     /// Columns of a cursor that DECLARE opened.
     fn cursor_schema(&self, name: &str) -> Option<SchemaRef>;
@@ -102,17 +99,17 @@ pub trait Client: Send + 'static {
     fn adopt_cursor(&mut self, _name: &str, _schema: &SchemaRef, _rows: RowStream) {}
     /// Closes a cursor, if there is one.
     fn close_cursor(&mut self, _name: &str) {}
-    /// What reaches it from outside.
+    /// Notifications and termination requests for the session.
     fn inbox(&self) -> Arc<Inbox> {
         Arc::default()
     }
-    /// How the client wants its text.
+    /// The session's text encoding and output styles.
     fn presentation(&self) -> Presentation {
         Presentation::default()
     }
-    /// Keeps EXECUTE and DEALLOCATE informed of what is prepared here.
+    /// Makes a protocol-level prepared statement known to EXECUTE and DEALLOCATE.
     fn note_wire_statement(&mut self, name: &str, prepared: Option<Arc<Self::Prepared>>);
-    /// What DEALLOCATE has dropped of them.
+    /// Names of the protocol-level statements that DEALLOCATE has dropped.
     fn take_deallocated(&mut self) -> Vec<String>;
     /// Names and types of the columns that a COPY FROM STDIN is sent.
     fn copy_columns(&self, copy: &CopyIn) -> Result<Vec<(String, DataType)>>;
@@ -120,7 +117,7 @@ pub trait Client: Send + 'static {
     fn copy_in(&mut self, copy: &CopyIn, rows: RecordBatch) -> impl Future<Output = Result<u64>> + Send;
 }
 
-/// What a connection must know of a bound statement.
+/// Parameter and result types of a prepared statement.
 pub trait Bound: Send + Sync + 'static {
     /// Types of the parameters.
     fn parameters(&self) -> &[DataType];

@@ -29,9 +29,9 @@ use tokio::sync::watch;
 
 /// The first byte of a client that begins with TLS.
 const TLS_HANDSHAKE: u8 = 22;
-/// How long a client may take to say who it is.
+/// Time allowed for start-up and authentication.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
-/// A silent connection is asked whether it lives after so long, then so often, and given up after so many questions without an answer.
+/// TCP keepalive: idle time before the first probe, probe interval and probe count.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEPALIVE_RETRIES: u32 = 6;
@@ -39,18 +39,18 @@ const KEEPALIVE_RETRIES: u32 = 6;
 const MAX_COPY_BYTES: usize = 512 << 20;
 /// Smallest and largest block of a COPY.
 const COPY_BLOCK: (usize, usize) = (64 << 10, 4 << 20);
-/// How long a client waits after it was told that there is no memory for it.
+/// Delay before reading from a client after an out-of-memory error.
 const OUT_OF_MEMORY_PAUSE: Duration = Duration::from_millis(100);
-/// How long it takes to read a megabyte that nobody wants any more.
+/// Throttles the reading of COPY data that is discarded.
 const UNWANTED_MEGABYTE: Duration = Duration::from_millis(4);
-/// Shorter pauses are put together.
+/// Shorter delays accumulate.
 const LEAST_PAUSE: Duration = Duration::from_millis(4);
 
 /// Serves one connection to its end.
 pub(crate) async fn serve<E: Engine>(stream: TcpStream, peer: SocketAddr, engine: E, shutdown: watch::Receiver<bool>) {
     // Without it a reply may wait for the acknowledgement of the one before.
     let _ = stream.set_nodelay(true);
-    // A client whose machine is gone says nothing of it: it must not keep its locks.
+    // Detects dead hosts, whose sessions would otherwise keep their locks.
     let keepalive = TcpKeepalive::new().with_time(KEEPALIVE_IDLE).with_interval(KEEPALIVE_INTERVAL).with_retries(KEEPALIVE_RETRIES);
     let _ = SockRef::from(&stream).set_tcp_keepalive(&keepalive);
     let mut wire = Wire::new(stream, shutdown);
@@ -60,7 +60,7 @@ pub(crate) async fn serve<E: Engine>(stream: TcpStream, peer: SocketAddr, engine
     }
 }
 
-/// Tells a client that there is no room, without waiting for what it has to say.
+/// Rejects a connection over the limit without reading its start-up packet.
 pub(crate) async fn refuse(mut stream: TcpStream) {
     let mut replies = Replies::default();
     replies.error("FATAL", &Error::new(ErrorKind::Unavailable, SqlState::TOO_MANY_CONNECTIONS, "sorry, too many clients already"));
@@ -109,7 +109,7 @@ fn too_late() -> End {
     End::Fatal(message::violation("canceling authentication due to timeout"))
 }
 
-/// Lets a client prove that it knows the password.
+/// Runs the SCRAM exchange; returns whether the password is correct.
 async fn prove(wire: &mut Wire, mut exchange: Exchange) -> Result<bool, End> {
     let names: String = exchange.mechanisms().iter().map(|name| format!("{name}\0")).collect();
     wire.replies.sasl(10, &format!("{names}\0"));
@@ -125,17 +125,17 @@ async fn prove(wire: &mut Wire, mut exchange: Exchange) -> Result<bool, End> {
 async fn proof(wire: &mut Wire) -> Result<Bytes, End> {
     match wire.next(None).await? {
         Ok(Message::Proof(content)) => Ok(content),
-        // psql leaves to ask for the password, and comes back.
+        // psql disconnects to prompt for the password, then reconnects.
         Ok(Message::Terminate) => Err(End::Gone),
         Ok(_) => Err(End::Fatal(message::violation("expected SASL response"))),
         Err((_, e)) => Err(End::Fatal(e)),
     }
 }
 
-/// Reads start-up packets up to one that is not about encryption. Tells with which certificate the connection is encrypted.
+/// Negotiates encryption and reads the start-up packet. Also returns the server certificate in use.
 async fn start<E: Engine>(wire: &mut Wire, peer: SocketAddr, engine: &E) -> Result<(Startup, Option<Arc<Identity>>), End> {
     let mut identity = None;
-    // Newer clients may begin without asking.
+    // Newer clients may start TLS directly, without SSLRequest.
     if wire.begins_with(TLS_HANDSHAKE).await? {
         let Some(tls) = engine.tls() else {
             tracing::info!(%peer, "a Postgres client wants TLS, but the server has no certificate (tls_cert): its connection ends");
@@ -169,7 +169,7 @@ async fn start<E: Engine>(wire: &mut Wire, peer: SocketAddr, engine: &E) -> Resu
     }
 }
 
-/// What the start-up parameters say about the session.
+/// Session options from the start-up parameters.
 fn options(peer: SocketAddr, parameters: Vec<(String, String)>) -> SessionOptions {
     let mut options = SessionOptions {
         protocol: Protocol::Postgres,
@@ -183,7 +183,7 @@ fn options(peer: SocketAddr, parameters: Vec<(String, String)>) -> SessionOption
             "user" => options.user = value,
             "database" => options.database = value,
             "options" => options.settings.extend(command_line_settings(&value)),
-            // Replication is another protocol; saying no to it is what an ordinary session does.
+            // The replication protocol is not supported; the client gets an ordinary session.
             "replication" => {}
             name if name.starts_with("_pq_.") => {}
             _ => options.settings.push((name, value)),
@@ -237,7 +237,7 @@ impl<C: Client> Connection<'_, C> {
         loop {
             let message = match self.wire.next(self.client.silence_limit()).await? {
                 Ok(message) => message,
-                // A body that cannot be read is an error of its statement, in the protocol that is spoken.
+                // A malformed body fails only its statement, by the rules of the simple or extended protocol.
                 Err((b'Q', e)) => {
                     self.fail(&e);
                     self.finish().await?;
@@ -253,7 +253,7 @@ impl<C: Client> Connection<'_, C> {
             if matches!(message, Message::Terminate) {
                 return Ok(());
             }
-            // Sessions contain their own panics; this one is for what is made of their results.
+            // Sessions catch their own panics; this catches those in result encoding.
             let is_query = matches!(message, Message::Query(_));
             self.wire.is_idle = false;
             match AssertUnwindSafe(self.message(message)).catch_unwind().await {
@@ -275,7 +275,7 @@ impl<C: Client> Connection<'_, C> {
                 Box::pin(self.simple(&sql)).await?;
                 self.finish().await?;
             }
-            // What a client had sent of a COPY that has failed meanwhile: there may be gigabytes of it.
+            // Remaining data of a failed COPY, possibly gigabytes.
             Message::CopyData(bytes) => self.pause += UNWANTED_MEGABYTE.mul_f64(bytes.len() as f64 / f64::from(1 << 20)),
             _ if self.skipping => {}
             Message::Flush => self.wire.flush().await?,
@@ -300,7 +300,7 @@ impl<C: Client> Connection<'_, C> {
                 self.note(result);
             }
             Message::Execute { portal, max_rows } => {
-                // A statement that is alone before its Sync commits by itself, at less cost.
+                // A single statement before Sync uses the cheaper autocommit path.
                 if !self.wire.is_before_sync() {
                     self.begin_pipeline();
                 }
@@ -317,7 +317,7 @@ impl<C: Client> Connection<'_, C> {
         self.is_in_pipeline = true;
     }
 
-    /// At Sync, and after a text: commits the implicit transaction, and says that the server is ready.
+    /// At Sync and after a simple query: commits the implicit transaction and sends ReadyForQuery.
     async fn finish(&mut self) -> Result<(), End> {
         self.skipping = false;
         self.extended.end_of_pipeline(self.client.transaction_status());
@@ -333,7 +333,7 @@ impl<C: Client> Connection<'_, C> {
         Ok(())
     }
 
-    /// A bug while a result was sent: an error in the protocol that is spoken.
+    /// Reports a panic during result encoding as a statement error.
     async fn panicked(&mut self, panic: Box<dyn Any + Send>, is_query: bool) -> Result<(), End> {
         self.wire.replies.drop_partial();
         let error = Error::from_panic(panic).with_hint("This is a bug. Please report it with the statement and the server's log.");
@@ -361,7 +361,7 @@ impl<C: Client> Connection<'_, C> {
         if error.kind() == ErrorKind::Internal || error.kind() == ErrorKind::Corruption {
             tracing::error!(%error, sqlstate = error.sqlstate().0, "statement failed");
         }
-        // Who has taken all memory that there is for him only costs time when he goes on at once.
+        // Throttle a client that has exhausted its memory: an immediate retry would only waste CPU.
         if error.sqlstate() == SqlState::OUT_OF_MEMORY {
             self.pause = OUT_OF_MEMORY_PAUSE;
         }
@@ -443,7 +443,7 @@ impl<C: Client> Connection<'_, C> {
         Ok(Ok(()))
     }
 
-    /// Sends the notices of a statement, and carries out a COPY. What is left to be sent as rows comes back.
+    /// Sends a statement's notices and runs a COPY. Returns any other outcome to the caller.
     pub async fn special(&mut self, outcome: Outcome) -> Result<Result<Option<Outcome>>, End> {
         self.wire.replies.shown = self.client.presentation();
         outcome.notices.iter().for_each(|n| self.wire.replies.notice(n));
@@ -487,7 +487,7 @@ impl<C: Client> Connection<'_, C> {
         self.wire.watch(self.client.copy_in(copy, rows)).await
     }
 
-    /// The rows of a COPY FROM STDIN as they were sent, and what pays for them and for what they become.
+    /// Receives the data of a COPY FROM STDIN, with the memory charge for it and its decoded form.
     async fn copied(&mut self) -> Result<Result<(Copied, Charge)>, End> {
         let mut data = Copied::default();
         let mut held = self.client.account().charge();
@@ -496,7 +496,7 @@ impl<C: Client> Connection<'_, C> {
                 Ok(Message::CopyData(bytes)) => data.add(&bytes),
                 Ok(Message::CopyDone) => return Ok(Ok((data, held))),
                 Ok(Message::CopyFail(reason)) => return Ok(Err(Error::cancelled(format!("COPY from stdin failed: {reason}")))),
-                // As in Postgres: clients send them without looking.
+                // Ignored as in Postgres: clients send them unaware that a COPY has begun.
                 Ok(Message::Flush | Message::Sync) => {}
                 Ok(Message::Terminate) => return Err(End::Gone),
                 Ok(_) => return Ok(Err(message::violation("unexpected message type during COPY from stdin"))),
@@ -516,7 +516,7 @@ impl<C: Client> Connection<'_, C> {
     }
 
     pub fn complete(&mut self, tag: &Tag, sent: u64) {
-        // DEALLOCATE and DISCARD mean the statements of the protocol too.
+        // DEALLOCATE and DISCARD also apply to protocol-level statements.
         for name in self.client.take_deallocated() {
             self.extended.close_statement(&name);
         }
@@ -530,7 +530,7 @@ impl<C: Client> Connection<'_, C> {
     }
 }
 
-/// What a client has sent of a COPY. In blocks: one that grew would have to be copied again and again, and the thread has other clients.
+/// Received COPY data. Kept in blocks: regrowing one buffer would stall the thread's other connections.
 #[derive(Default)]
 struct Copied {
     blocks: Vec<Vec<u8>>,

@@ -1,6 +1,6 @@
 //! The formats of COPY: text and CSV lines to columns, and rows to lines.
 //!
-//! The session says how rows are written ([`CopyOptions`]); here they are read and written so. Records end at a newline outside quotes; `\r\n` is one too. What cannot be read names its line and column.
+//! [`CopyOptions`] selects the format. Records end at `\n` or `\r\n` outside quotes. Parse errors name their line and column.
 
 use arrow::array::{Array, ArrayRef, RecordBatch, RecordBatchOptions};
 use arrow::compute::concat_batches;
@@ -29,7 +29,7 @@ pub(crate) fn read(format: &CopyOptions, client: ClientEncoding, columns: &[(Str
     let schema = Arc::new(Schema::new(columns.iter().map(|(n, t)| Field::new(n, t.clone(), true)).collect::<Vec<_>>()));
     let names: Vec<&str> = columns.iter().map(|(name, _)| name.as_str()).collect();
     let forced = format.force_null.among(&names)?.into_iter().zip(format.force_not_null.among(&names)?).collect();
-    // A file with old Macintosh line ends has no other.
+    // A carriage return ends lines only in data without any line feed (classic Mac OS).
     let newline = if text.contains('\n') || !text.contains('\r') { '\n' } else { '\r' };
     let mut records = Records { format, forced, newline, rest: &text, line: 0 };
     if format.header {
@@ -64,7 +64,7 @@ fn check_header(names: &[Option<Cow<'_, str>>], columns: &[(String, DataType)]) 
     Ok(())
 }
 
-/// Records that wait to become columns.
+/// Records buffered for conversion to columns.
 struct Block<'a> {
     fields: Vec<Vec<Option<Cow<'a, str>>>>,
     /// The line on which each record ended.
@@ -98,7 +98,7 @@ impl<'a> Block<'a> {
         for ((name, data_type), fields) in columns.iter().zip(&self.fields) {
             let texts: Vec<Option<&str>> = fields.iter().map(Option::as_deref).collect();
             arrays.push(parse_column(data_type, &texts).map_err(|e| {
-                // Only now it matters which one it was.
+                // Find the offending record only after a failure.
                 let wrong = texts.iter().position(|t| parse_column(data_type, &[*t]).is_err()).unwrap_or(0);
                 e.with_detail(format!("COPY, line {}, column {name}: \"{}\"", self.lines[wrong], texts[wrong].unwrap_or_default()))
             })?);
@@ -129,7 +129,7 @@ impl<'a> Records<'a, '_> {
         if self.format.csv { self.csv_record() } else { self.text_record() }
     }
 
-    /// Takes one line, without its end. A line end behind a backslash is data.
+    /// Takes one line, without its terminator. A line end after a backslash is data.
     fn line(&mut self) -> &'a str {
         let rest = self.rest;
         let is_end = |at: &usize| rest[..*at].bytes().rev().take_while(|byte| *byte == b'\\').count() % 2 == 0;
@@ -243,7 +243,7 @@ impl<'a> Records<'a, '_> {
     }
 }
 
-/// Up to `digits` more digits of a number to the base.
+/// Parses up to `digits` more digits of a numeric escape.
 fn number(bytes: &mut std::iter::Peekable<std::str::Bytes<'_>>, base: u32, digits: usize, first: u32) -> u8 {
     let mut value = first;
     for _ in 0..digits {

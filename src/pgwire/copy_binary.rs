@@ -9,7 +9,6 @@ use eddyline_types::client_encoding::ClientEncoding;
 use eddyline_types::{Error, Result, SqlState, sql_types};
 use std::sync::Arc;
 
-/// What a file begins with.
 const SIGNATURE: &[u8; 11] = b"PGCOPY\n\xff\r\n\0";
 
 fn bad(message: impl Into<String>) -> Error {
@@ -22,13 +21,11 @@ pub(crate) fn write_header(out: &mut Vec<u8>) {
     out.extend_from_slice(&[0; 8]);
 }
 
-/// One row.
 pub(crate) fn write_row(columns: &[Column<'_>], row: usize, out: &mut Vec<u8>) -> Result<()> {
     out.extend_from_slice(&(columns.len() as i16).to_be_bytes());
     columns.iter().try_for_each(|c| c.write(row, out))
 }
 
-/// The end.
 pub(crate) fn write_trailer(out: &mut Vec<u8>) {
     out.extend_from_slice(&(-1i16).to_be_bytes());
 }
@@ -59,7 +56,7 @@ pub(crate) fn read(sent: &[(String, DataType)], encoding: ClientEncoding, data: 
     take(&mut rest, extension)?;
     let mut values: Vec<Vec<ArrayRef>> = vec![Vec::new(); sent.len()];
     let mut rows = 0;
-    // Nothing behind the last row is as good as the mark for its end.
+    // The trailer is optional.
     while !rest.is_empty() {
         let count = i16::from_be_bytes(take(&mut rest, 2)?.try_into().map_err(|_| bad("unexpected EOF in COPY data"))?);
         if count == -1 {
@@ -123,7 +120,7 @@ mod tests {
         assert_eq!(back.columns(), arrays);
         assert_eq!(read(&sent, Default::default(), &out[..out.len() - 2]).unwrap(), back);
         for cut in 0..out.len() {
-            // Whole rows are rows; half a one is an error.
+            // Truncation is an error unless it falls between rows.
             let rows = read(&sent, Default::default(), &out[..cut]).map_or(0, |b| b.num_rows());
             assert!(rows < 3 || cut == out.len() - 2, "{cut}");
         }

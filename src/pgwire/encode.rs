@@ -18,7 +18,7 @@ pub(crate) const EPOCH_DAYS: i64 = 10_957;
 /// The same in microseconds.
 pub(crate) const EPOCH_MICROS: i64 = EPOCH_DAYS * 86_400_000_000;
 
-/// Format of a value.
+/// Text or binary format code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub(crate) enum Format {
@@ -26,12 +26,12 @@ pub(crate) enum Format {
     Binary = 1,
 }
 
-/// What a session's settings say about text.
+/// Session settings that affect text values.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Presentation {
     /// `client_encoding`.
     pub encoding: ClientEncoding,
-    /// Of intervals, bytes and floats.
+    /// Output styles of intervals, bytea and floats.
     pub style: TextStyle,
 }
 
@@ -118,7 +118,7 @@ fn write_binary(array: &dyn Array, row: usize, shown: Presentation, out: &mut Ve
         T::Float64 => put!(value!(Float64Type)),
         T::Decimal32(_, s) | T::Decimal64(_, s) | T::Decimal128(_, s) | T::Decimal256(_, s) => {
             let text = TextColumn::new(array).text(row);
-            // NUMERIC without precision has the digits that it shows.
+            // An unconstrained NUMERIC has the scale of its text form.
             let shown = text.split_once('.').map_or(0, |(_, digits)| digits.len() as u16);
             write_numeric(&text, if *array.data_type() == NUMERIC { shown } else { (*s).max(0) as u16 }, out);
         }

@@ -40,14 +40,14 @@ struct Portal<C: Client> {
 enum State {
     Bound(Vec<ArrayRef>),
     Running(Tag, Rows),
-    /// A COPY, which is over and answered.
+    /// A COPY that has completed.
     Copied,
     /// FETCH or MOVE has named it: its rows are a cursor of the session.
     Cursor,
     Done(Tag),
 }
 
-/// What the extended protocol remembers.
+/// A connection's prepared statements and portals.
 pub(crate) struct Extended<C: Client> {
     statements: HashMap<String, Arc<Statement<C>>>,
     portals: HashMap<String, Portal<C>>,
@@ -60,7 +60,7 @@ impl<C: Client> Default for Extended<C> {
 }
 
 impl<C: Client> Extended<C> {
-    /// At Sync: outside a transaction block the portals are over.
+    /// At Sync: closes all portals unless a transaction block is open.
     pub fn end_of_pipeline(&mut self, status: TransactionStatus) {
         if status == TransactionStatus::Idle {
             self.portals.clear();
@@ -72,7 +72,7 @@ impl<C: Client> Extended<C> {
         self.portals.remove("");
     }
 
-    /// Forgets a statement; one that is not there is no error.
+    /// Closes a statement, if it exists.
     pub fn close_statement(&mut self, name: &str) {
         self.statements.remove(name);
     }
@@ -161,7 +161,7 @@ impl<C: Client> Connection<'_, C> {
     pub fn describe(&mut self, target: &Target) -> Result<()> {
         let (statement, formats) = match target {
             Target::Portal(name) if !self.extended.portals.contains_key(name) => {
-                // A cursor of DECLARE: its rows come by FETCH, its columns may be asked for.
+                // A DECLARE cursor can be described like a portal.
                 let schema = self.client.cursor_schema(name).ok_or_else(|| no_portal(name))?;
                 self.wire.replies.row_description(&schema, |_| Format::Text);
                 return Ok(());
@@ -183,7 +183,7 @@ impl<C: Client> Connection<'_, C> {
         Ok(())
     }
 
-    /// Closing what is not there is no error.
+    /// Closing an unknown name is not an error.
     pub fn close(&mut self, target: &Target) {
         match target {
             Target::Statement(name) => {

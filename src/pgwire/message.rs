@@ -1,4 +1,4 @@
-//! What clients send: frames and their bodies, parsed with every read checked.
+//! Frontend messages: framing and bounds-checked parsing.
 //!
 //! A frame is taken from the buffer only when it is complete; its body is parsed within its own length, so a wrong count inside can
 //! neither panic nor eat the next message.
@@ -15,7 +15,7 @@ pub const MAX_STARTUP_BYTES: usize = 10_000;
 /// The first packet of a connection.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Startup {
-    /// Encryption is asked for: answered with one byte.
+    /// SSLRequest or GSSENCRequest, answered with one byte.
     Encryption {
         /// TLS; else GSS.
         tls: bool,
@@ -45,9 +45,8 @@ pub enum Message {
     Parse {
         /// Empty: the unnamed one.
         name: String,
-        /// The text.
         sql: String,
-        /// Declared parameter types; 0: not told.
+        /// Declared parameter types; 0: unspecified.
         types: Vec<u32>,
     },
     /// Make a portal of a statement and parameters.
@@ -56,28 +55,26 @@ pub enum Message {
     Describe(Target),
     /// Run a portal.
     Execute {
-        /// Which.
         portal: String,
         /// 0: all.
         max_rows: u32,
     },
-    /// Forget a statement or a portal.
+    /// Close a statement or a portal.
     Close(Target),
     /// End of a pipeline: ReadyForQuery is wanted.
     Sync,
-    /// Send what there is.
+    /// Send buffered replies.
     Flush,
-    /// The client leaves.
     Terminate,
     /// Part of the rows of a COPY.
     CopyData(Bytes),
     /// The rows of a COPY are complete.
     CopyDone,
-    /// The client gives up a COPY, for this reason.
+    /// The client aborts a COPY with this message.
     CopyFail(String),
-    /// What a client says to prove who it is.
+    /// SASLInitialResponse or SASLResponse.
     Proof(Bytes),
-    /// A message that exists and is not offered here.
+    /// A valid message type that is not supported.
     Unsupported(u8),
 }
 
@@ -96,7 +93,7 @@ pub struct Bind {
     pub result_formats: Vec<i16>,
 }
 
-/// What Describe and Close mean.
+/// The target of Describe and Close.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Target {
     /// A prepared statement.
@@ -150,12 +147,11 @@ fn frame_length(buffer: &BytesMut) -> Option<usize> {
     Some(u32::from_be_bytes(head.try_into().expect("four bytes")) as usize)
 }
 
-/// What is wrong with a message.
 #[derive(Debug)]
 pub enum Malformed {
-    /// Its frame: there is no telling where the next one begins, so the connection ends.
+    /// Invalid framing: the next message cannot be located, so the connection closes.
     Frame(Error),
-    /// Its body, of a message of this kind; the next message can be read.
+    /// Invalid body in a message of this type; the next message can be read.
     Body(u8, Error),
 }
 
@@ -202,7 +198,7 @@ fn parse(kind: u8, mut body: Body) -> Result<Message> {
     Ok(message)
 }
 
-/// Mechanism and content of a client's first proof.
+/// Parses SASLInitialResponse into mechanism and data.
 pub fn first_proof(body: Bytes) -> Result<(String, Bytes)> {
     let mut body = Body(body, ClientEncoding::default());
     let (mechanism, length) = (body.text()?, body.u32()?);
@@ -232,7 +228,7 @@ impl Body {
         Ok(self.take(4)?.get_u32())
     }
 
-    /// A text up to its zero byte.
+    /// A null-terminated string.
     fn text(&mut self) -> Result<String> {
         let end = self.0.iter().position(|b| *b == 0).ok_or_else(|| violation("invalid string in message"))?;
         let bytes = self.take(end)?;

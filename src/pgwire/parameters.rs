@@ -90,7 +90,7 @@ pub(crate) fn convert(array: ArrayRef, wanted: &DataType) -> Result<ArrayRef> {
     })
 }
 
-/// Why bytes are no value.
+/// Why a binary value could not be decoded.
 pub(crate) enum Wrong {
     Format,
     Value(Error),
@@ -126,7 +126,7 @@ pub(crate) fn binary(value: &[u8], oid: u32, encoding: ClientEncoding) -> Result
     let Some(known) = PG_TYPES.iter().find(|t| t.oid == oid) else {
         return match PG_TYPES.iter().find(|t| t.array_oid == oid && oid != 0) {
             Some(element) => list(value, element.oid, encoding),
-            // Types of extensions come as their text more often than not.
+            // The binary form of extension types is usually their text.
             None => string(value, encoding),
         };
     };
@@ -233,7 +233,7 @@ fn list(value: &[u8], element: u32, encoding: ClientEncoding) -> Result<ArrayRef
         word()?;
     }
     let total = lengths.iter().try_fold(usize::from(dimensions > 0), |n, l| n.checked_mul(*l)).ok_or(Wrong::Format)?;
-    // Each element has at least its length, so a total that lies is noticed before anything is kept for it.
+    // Each element takes at least four bytes, so a false count is rejected before allocating.
     if total > rest.len() / 4 {
         return Err(Wrong::Format);
     }
@@ -311,7 +311,7 @@ mod tests {
             let back = decode(&bind, &[oid], std::slice::from_ref(&data_type), Default::default())
                 .unwrap_or_else(|e| panic!("{type_name} {text}: {e:?}"));
             assert_eq!(TextColumn::new(back[0].as_ref()).text(0), text, "{type_name}");
-            // Cut short, every type says so and none panics.
+            // Truncated input must fail without a panic.
             for cut in 0..bytes.len() - 4 {
                 let bind =
                     Bind { parameter_formats: vec![1], parameters: vec![Some(Bytes::from(bytes[4..4 + cut].to_vec()))], ..Bind::default() };

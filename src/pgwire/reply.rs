@@ -1,4 +1,4 @@
-//! What clients get: backend messages appended to one buffer.
+//! Backend messages, appended to one buffer.
 //!
 //! Every message is written whole; lengths are filled in at its end.
 
@@ -19,17 +19,15 @@ pub(crate) struct Replies {
 }
 
 impl Replies {
-    /// How many bytes wait.
     pub fn len(&self) -> usize {
         self.bytes.len()
     }
 
-    /// The bytes that wait.
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
     }
 
-    /// Forgets the bytes after they were written; a buffer that has grown is given back.
+    /// Clears the buffer after a write, and frees it if it has grown large.
     pub fn clear(&mut self) {
         self.bytes.clear();
         self.whole = 0;
@@ -38,13 +36,13 @@ impl Replies {
         }
     }
 
-    /// One byte that is no message: the answer to a request for encryption.
+    /// Declines an encryption request with a single unframed byte.
     pub fn refuse_encryption(&mut self) {
         self.bytes.push(b'N');
         self.whole = self.bytes.len();
     }
 
-    /// The other answer: TLS begins.
+    /// Accepts an SSLRequest.
     pub fn accept_encryption(&mut self) {
         self.bytes.push(b'S');
         self.whole = self.bytes.len();
@@ -64,7 +62,7 @@ impl Replies {
         self.whole = self.bytes.len();
     }
 
-    /// Takes back the message that a panic has left half-written.
+    /// Discards a message that a panic left half-written.
     pub fn drop_partial(&mut self) {
         self.bytes.truncate(self.whole);
     }
@@ -73,7 +71,7 @@ impl Replies {
         self.message(b'R', |b| b.extend_from_slice(&0u32.to_be_bytes()));
     }
 
-    /// A step of SASL: 10 offers mechanisms, 11 goes on, 12 is the last.
+    /// A SASL message: 10 offers mechanisms, 11 continues, 12 is final.
     pub fn sasl(&mut self, step: u32, content: &str) {
         self.message(b'R', |b| {
             b.extend_from_slice(&step.to_be_bytes());
@@ -81,7 +79,7 @@ impl Replies {
         });
     }
 
-    /// The protocol version that is spoken instead of a newer one, and options that are not known.
+    /// NegotiateProtocolVersion: the supported version and the unrecognized options.
     pub fn negotiate_version(&mut self, unknown: &[String]) {
         self.message(b'v', |b| {
             b.extend_from_slice(&(3u32 << 16).to_be_bytes());
@@ -139,7 +137,7 @@ impl Replies {
         });
     }
 
-    /// `format` gives that of each column.
+    /// `format` returns the format of each column.
     pub fn row_description(&mut self, schema: &Schema, format: impl Fn(usize) -> Format) {
         let encoding = self.shown.encoding;
         self.message(b'T', |b| {
@@ -161,7 +159,7 @@ impl Replies {
         });
     }
 
-    /// The client is to send (`G`) or gets (`H`) the rows of a COPY, as text.
+    /// CopyInResponse (`G`) or CopyOutResponse (`H`).
     pub fn copy_response(&mut self, kind: u8, columns: usize, binary: bool) {
         self.message(kind, |b| {
             b.push(u8::from(binary));
@@ -170,7 +168,7 @@ impl Replies {
         });
     }
 
-    /// A line of a COPY. One that cannot be sent leaves nothing behind.
+    /// One CopyData message. On error the buffer is unchanged.
     pub fn copy_data(&mut self, body: impl FnOnce(&mut Vec<u8>) -> Result<()>) -> Result<()> {
         let (begin, mut written) = (self.bytes.len(), Ok(()));
         self.message(b'd', |out| written = body(out));
@@ -181,7 +179,7 @@ impl Replies {
         written
     }
 
-    /// One row of the columns. A row that cannot be sent leaves nothing behind.
+    /// One DataRow. On error the buffer is unchanged.
     pub fn data_row(&mut self, columns: &[Column<'_>], row: usize) -> Result<()> {
         let begin = self.bytes.len();
         self.bytes.push(b'D');
@@ -243,14 +241,14 @@ impl Replies {
     }
 }
 
-/// A name or a message: it is sent even if the client lacks one of its characters.
+/// Writes a name or message, even if the client encoding lacks some of its characters.
 fn users_text(bytes: &mut Vec<u8>, value: &str, encoding: ClientEncoding) {
     let start = bytes.len();
     text(bytes, value);
     let _ = encoding.encode_from(bytes, start);
 }
 
-/// A text and its zero byte; zero bytes inside would end it early and are left out.
+/// Writes a null-terminated string, dropping embedded zero bytes.
 fn text(bytes: &mut Vec<u8>, value: &str) {
     bytes.extend(value.bytes().filter(|b| *b != 0));
     bytes.push(0);

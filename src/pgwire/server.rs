@@ -1,4 +1,4 @@
-//! Listening: accepts connections within a bound, and ends them at shutdown.
+//! Accepts connections up to a limit, and closes them at shutdown.
 
 use crate::client::Engine;
 use crate::connection;
@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
 
-/// Connections beyond the sessions' bound: those that are starting, and requests to cancel.
+/// Connections allowed above the session limit, for start-up and cancel requests.
 const SPARE_CONNECTIONS: usize = 64;
 /// How long connections may take to end at shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -88,7 +88,7 @@ async fn accept<E: Engine>(listener: TcpListener, engine: E, shutdown: impl Futu
     }
 }
 
-/// Counts a connection while it lives, however it ends.
+/// Counts an open connection until dropped.
 struct Open;
 
 impl Open {

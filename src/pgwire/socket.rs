@@ -11,7 +11,6 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::server::TlsStream;
 
-/// What comes in.
 pub(crate) enum Reader {
     Plain(OwnedReadHalf),
     Tls(ReadHalf<TlsStream<TcpStream>>),
@@ -19,7 +18,6 @@ pub(crate) enum Reader {
     None,
 }
 
-/// What goes out.
 pub(crate) enum Writer {
     Plain(OwnedWriteHalf),
     Tls(WriteHalf<TlsStream<TcpStream>>),
@@ -27,7 +25,7 @@ pub(crate) enum Writer {
     None,
 }
 
-/// Both halves over TLS from now on.
+/// Upgrades both halves to TLS.
 pub(crate) async fn secure(reader: &mut Reader, writer: &mut Writer, config: Arc<ServerConfig>) -> io::Result<()> {
     let halves = (std::mem::replace(reader, Reader::None), std::mem::replace(writer, Writer::None));
     let (Reader::Plain(read), Writer::Plain(write)) = halves else { return Err(io::ErrorKind::NotConnected.into()) };

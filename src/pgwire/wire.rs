@@ -1,4 +1,4 @@
-//! The socket of a connection: messages in, replies out, and how long either may take.
+//! Buffered message I/O of a connection, with its timeouts.
 
 use crate::copy::LineWriter;
 use crate::copy_binary;
@@ -23,24 +23,24 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio_rustls::rustls::ServerConfig;
 
-/// Replies are written to the socket when so many bytes wait.
+/// Buffered replies are flushed at this size.
 const FLUSH_BYTES: usize = 64 << 10;
-/// What a client may send before it has logged in: as in Postgres.
+/// Message size limit before authentication, as in Postgres.
 const MAX_PROOF_BYTES: usize = 64 << 10;
-/// Messages up to this size are not paid for.
+/// Messages up to this size are not charged to the memory account.
 const SMALL_BYTES: usize = 32 << 10;
-/// A client may send so much ahead while a statement runs; then reading waits.
+/// Limit of pipelined input that is buffered while a statement runs.
 const READ_AHEAD_BYTES: usize = 1 << 20;
-/// How long a client may take to hear why its connection ends.
+/// Time allowed for sending the final error.
 const GOODBYE: Duration = Duration::from_secs(5);
-/// A client that takes no byte of its answer for so long is given up: what it reads keeps a query running, and old rows in the store.
+/// A client that reads nothing for this long is disconnected: it keeps a query running and pins old rows in the store.
 const STALL: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 300 });
 
 /// Why a connection ends.
 pub(crate) enum End {
-    /// The client has left, or the network has failed: nobody is told.
+    /// The client disconnected or the network failed; no error is sent.
     Gone,
-    /// The client is told, with severity FATAL.
+    /// The error is sent with severity FATAL.
     Fatal(Error),
 }
 
@@ -50,11 +50,10 @@ impl From<io::Error> for End {
     }
 }
 
-/// The bytes that come in.
 struct Input {
     half: Reader,
     buffer: BytesMut,
-    /// Pays for long messages; `None`: the client has not logged in.
+    /// Memory charge for large messages; `None` before authentication.
     held: Option<Charge>,
 }
 
@@ -67,18 +66,18 @@ impl Input {
         Ok(())
     }
 
-    /// The last message is done with.
+    /// Releases the memory of the previous message.
     fn next_message(&mut self) {
-        // Much that was sent ahead stays where it is, and paid for: it would be copied for each of its messages.
+        // A large pipelined remainder stays in place and charged, to avoid copying it for each message.
         let is_little = self.buffer.len() <= SMALL_BYTES;
         if let Some(held) = self.held.as_mut().filter(|held| is_little && held.bytes() > 0) {
-            // What is left would keep all of the long message's memory.
+            // Otherwise the remainder would pin the large message's allocation.
             self.buffer = BytesMut::from(&self.buffer[..]);
             let _ = held.resize(0);
         }
     }
 
-    /// Makes sure that there is memory for twice of what has come: the buffer, and what is made of it.
+    /// Charges twice the received bytes: for the buffer and for its decoded form.
     async fn pay(&mut self) -> Result<(), End> {
         let bytes = self.buffer.len();
         match &mut self.held {
@@ -95,7 +94,7 @@ impl Input {
         bytes <= SMALL_BYTES || self.held.as_mut().is_some_and(|held| held.resize(held.bytes().max(2 * bytes)).is_ok())
     }
 
-    /// Waits until the client is gone; meanwhile keeps what it sends ahead, up to a bound.
+    /// Waits until the client disconnects, buffering pipelined input up to a limit.
     async fn gone(&mut self) {
         while self.buffer.len() < READ_AHEAD_BYTES && self.may_read_ahead() {
             if self.fill().await.is_err() {
@@ -107,13 +106,13 @@ impl Input {
     }
 }
 
-/// The socket of a connection, with what waits on both sides.
+/// A connection's socket with its input and output buffers.
 pub(crate) struct Wire {
     input: Input,
     output: Writer,
     pub replies: Replies,
     shutdown: watch::Receiver<bool>,
-    /// What reaches the session from outside.
+    /// Notifications and termination requests for the session.
     pub inbox: Arc<Inbox>,
     /// Between transactions, where a client is sent notifications.
     pub is_idle: bool,
@@ -126,7 +125,7 @@ impl Wire {
         Wire { input, output: Writer::Plain(output), replies: Replies::default(), shutdown, inbox: Arc::default(), is_idle: false }
     }
 
-    /// The client has logged in; from now on this pays for what it sends.
+    /// After authentication: charges further input to `account`.
     pub fn admit(&mut self, account: &Account) {
         self.input.held = Some(account.charge());
     }
@@ -140,10 +139,10 @@ impl Wire {
         }
     }
 
-    /// Goes on over TLS.
+    /// Upgrades the connection to TLS.
     pub async fn secure(&mut self, config: Arc<ServerConfig>) -> Result<(), End> {
         if !self.input.buffer.is_empty() {
-            // Somebody in between may have put it there, to have it taken for the client's.
+            // A man in the middle may have injected these bytes.
             return Err(End::Fatal(message::violation("received unencrypted data after SSL request")));
         }
         socket::secure(&mut self.input.half, &mut self.output, config).await.map_err(|error| {
@@ -152,7 +151,7 @@ impl Wire {
         })
     }
 
-    /// Writes what waits.
+    /// Writes the buffered replies.
     pub async fn flush(&mut self) -> Result<(), End> {
         let mut sent = 0;
         while sent < self.replies.len() {
@@ -177,14 +176,14 @@ impl Wire {
         Ok(())
     }
 
-    /// Tells why the connection ends, if the client takes it soon.
+    /// Sends a FATAL error, with a short timeout.
     pub async fn say_goodbye(&mut self, error: &Error) {
         self.replies.error("FATAL", error);
         let _ = clock::timeout(GOODBYE, self.output.write_all(self.replies.bytes())).await;
         self.close().await;
     }
 
-    /// Ends the connection in order: over TLS, a client takes anything else for an error.
+    /// Shuts down cleanly: TLS clients treat a missing close_notify as an error.
     pub async fn close(&mut self) {
         let _ = clock::timeout(GOODBYE, self.output.shutdown()).await;
     }
@@ -202,12 +201,12 @@ impl Wire {
         Ok(())
     }
 
-    /// Writes what waits if it is much.
+    /// Flushes once `FLUSH_BYTES` are buffered.
     pub async fn flush_if_full(&mut self) -> Result<(), End> {
         if self.replies.len() >= FLUSH_BYTES { self.flush().await } else { Ok(()) }
     }
 
-    /// Runs a statement's future, and gives it up when the client leaves.
+    /// Runs a statement's future, and drops it if the client disconnects.
     pub async fn watch<T>(&mut self, work: impl Future<Output = T>) -> Result<T, End> {
         tokio::select! {
             biased;
@@ -216,7 +215,7 @@ impl Wire {
         }
     }
 
-    /// The start-up packet; `None`: it is not complete yet.
+    /// Reads the start-up packet.
     pub async fn startup(&mut self) -> Result<Startup, End> {
         loop {
             match message::take_startup(&mut self.input.buffer).map_err(End::Fatal)? {
@@ -226,7 +225,7 @@ impl Wire {
         }
     }
 
-    /// The next message, whole. Without a limit an idle session may be idle as long as it likes; shutdown ends the wait.
+    /// Reads the next message. `limit` is the idle timeout; shutdown also ends the wait.
     pub async fn next(&mut self, limit: Option<TimeLimit>) -> Result<Result<Message, (u8, Error)>, End> {
         let mut passed = std::pin::pin!(limit_passed(limit));
         self.input.next_message();
@@ -253,7 +252,7 @@ impl Wire {
     pub async fn send_rows(&mut self, rows: &mut Rows, limit: Option<u64>, format: impl Fn(usize) -> Format) -> Result<Result<bool>, End> {
         let mut left = limit.unwrap_or(u64::MAX);
         loop {
-            // So a change feed says that it has nothing more for now.
+            // A change feed signals with an empty batch that it has caught up.
             let is_pause = rows.rest.as_ref().is_some_and(|batch| batch.num_rows() == 0);
             if let Some(batch) = rows.rest.take() {
                 let count = left.min(batch.num_rows() as u64) as usize;
@@ -395,6 +394,6 @@ fn shutting_down() -> Error {
 
 /// Waits for the shutdown of the server.
 async fn stopped(shutdown: &mut watch::Receiver<bool>) {
-    // An error means that the server is gone, which is as final.
+    // An error means that the server was dropped, which counts as shutdown.
     let _ = shutdown.wait_for(|stop| *stop).await;
 }

@@ -1,4 +1,4 @@
-//! What may be asked of the coordinator, by its own process or by another node, and how it answers.
+//! Requests to the coordinator, from this process or another node, and their responses.
 
 use crate::command::NewRelation;
 use crate::coordinator::{Event, Reply, Ticket};
@@ -10,12 +10,12 @@ use eddyline_types::{Epoch, Error, ErrorKind, JobId, NodeId, ObjectId, SqlState}
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// Who is asked does not lead; the error's detail is the address of who does, if he knows. Never told to users.
+/// The node is not the leader; the error's detail is the leader's address, if known. Never shown to users.
 pub(crate) const NOT_LEADER: SqlState = SqlState("ED001");
-/// The leader changed while it worked on the question. Never told to users.
+/// Leadership changed during the request. Never shown to users.
 pub(crate) const INTERRUPTED: SqlState = SqlState("ED002");
 
-/// A question or an order. Those of [`Event`], with the same meaning.
+/// A request to the coordinator. Most variants are documented at [`Event`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub enum Ask {
@@ -70,16 +70,16 @@ pub enum Ask {
     Vacate {
         node: NodeId,
     },
-    /// Who takes the statements of a table.
+    /// Which node holds a table's DML queue.
     QueueOf {
         job: JobId,
     },
-    /// Also says that the node that asks is there.
+    /// Doubles as the heartbeat of `node`.
     Status {
         node: NodeId,
     },
     Barriers,
-    /// Another member is to lead. Only members answer it.
+    /// Transfers leadership. Handled by the Raft member, not the coordinator.
     Promote {
         node: NodeId,
     },
@@ -100,7 +100,6 @@ pub enum Ask {
     },
 }
 
-/// An answer.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub enum Answer {
@@ -111,7 +110,7 @@ pub enum Answer {
 }
 
 impl Ask {
-    /// Whether it may be asked again when no answer came: twice does what once does.
+    /// Whether the request may be retried after a lost response.
     pub fn is_repeatable(&self) -> bool {
         match self {
             Ask::Remove { .. } | Ask::Create { .. } | Ask::Drop { .. } | Ask::Catalog { .. } | Ask::Compact { .. } => false,
@@ -138,7 +137,7 @@ impl Ask {
         }
     }
 
-    /// The event that it is to the coordinator, and whether an answer follows; `None`: the driver answers by itself.
+    /// The coordinator event for this request, and whether a reply follows; `None`: the driver handles it.
     pub(crate) fn event(self, ticket: Ticket) -> Option<(Event, bool)> {
         Some(match self {
             Ask::Create { token, new } => (Event::Create { ticket, token, new }, true),
@@ -167,7 +166,7 @@ impl Ask {
     }
 }
 
-/// The answer of a leader that is none any more: who asked is to ask the next one.
+/// The error of a deposed leader; the caller should retry at the new one.
 pub(crate) fn interrupted() -> Error {
     Error::new(ErrorKind::Unavailable, INTERRUPTED, "another node leads the meta group now")
 }

@@ -1,4 +1,4 @@
-//! Commands: what the Raft log carries, and what applying them answers.
+//! Commands of the Raft log and their outcomes.
 //!
 //! One log entry is one [`Command`]: a batch of independent [`Change`]s, because the Raft library writes one entry at a time.
 //! On disk it is a prost envelope `{format, term, items: [{kind, payload}]}`; payloads are encoded by `protocol::codec`. A kind or
@@ -19,7 +19,7 @@ const FORMAT: u32 = 1;
 /// One entry of the Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Command {
-    /// Raft term of the coordinator that decided it: nothing of a deposed one is applied.
+    /// Raft term of the proposing coordinator; a deposed leader's command is rejected.
     pub term: u64,
     /// Applied in order, each on its own: a refused one does not stop the rest.
     pub changes: Vec<Change>,
@@ -28,18 +28,15 @@ pub struct Command {
 /// One change of the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// Allocates numbers, checks the name, enters relation and job (status `Creating`; without a graph it is visible at once).
+    /// Allocates ids, checks the name, and adds the relation and its job (status `Creating`; without a graph it is visible at once).
     CreateRelation(Box<NewRelation>),
     /// Sets the status of jobs; those that are gone are skipped.
     SetJobStatus {
-        /// Which jobs.
         jobs: Vec<JobId>,
-        /// What they become.
         status: JobStatus,
     },
     /// Removes relations and their jobs and tables, all or none. Refused while others that are not listed depend on them.
     DropRelations {
-        /// Which.
         ids: Vec<ObjectId>,
     },
     /// Makes a domain's checkpoint the committed one.
@@ -49,39 +46,38 @@ pub enum Change {
         /// Inputs and outputs.
         delta: VersionDelta,
     },
-    /// Changes what is neither a relation nor a file.
+    /// Any other catalog change.
     Catalog(Box<CatalogChange>),
-    /// A node comes, or says what it is now.
+    /// Adds a node or updates its description.
     Register {
-        /// The number that it was given before.
+        /// Its id, if it has registered before.
         node: Option<NodeId>,
-        /// What it is.
         info: Box<NodeInfo>,
     },
-    /// A node does not belong to the cluster any more.
+    /// Removes a node from the cluster.
     Remove {
-        /// Its number, which is not used again.
+        /// The id is never reused.
         node: NodeId,
     },
-    /// A coordinator begins to decide, also after a restart in the same term: its numbers are its own.
+    /// A coordinator starts, possibly after a restart in the same term, and gets its own range of build, generation and lease numbers.
     Lead {
-        /// Where it is; 0: there is one node.
+        /// The coordinator's node; 0: standalone.
         node: NodeId,
     },
-    /// The cluster has an identity, once and for all.
+    /// Sets the cluster's permanent identity.
     Found {
         /// It is also written into the object store.
         cluster: u64,
-        /// Seals the secrets of its catalog.
+        /// Encrypts the catalog's secrets.
         key: Vec<u8>,
     },
-    /// The first thing that a cluster decides: to go on where another one was when it was backed up.
+    /// Bootstraps a new cluster from a backup.
     Restore {
-        /// A snapshot of that one's state.
+        /// A snapshot of the meta state.
         state: Vec<u8>,
-        /// Who the new cluster is.
+        /// The new cluster's id.
         cluster: u64,
-        /// Seals the secrets of its catalog.
+        /// Encrypts the catalog's secrets.
         key: Vec<u8>,
     },
     /// Epochs up to and including this one may be handed out.
@@ -100,7 +96,6 @@ pub enum Change {
 /// The parts of the state that a migration rewrites.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Migration {
-    /// What exists.
     pub catalog: Catalog,
     /// Files and committed epochs.
     pub version: Version,
@@ -109,13 +104,13 @@ pub struct Migration {
 /// A relation to be created.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewRelation {
-    /// Its number is ignored and replaced; `table` is local to the graph.
+    /// Its id is ignored and replaced; `table` is local to the graph.
     pub relation: Relation,
-    /// What it runs, numbered locally; `None` for sources and views.
+    /// Its plan, with local ids; `None` for sources and views.
     pub graph: Option<FragmentGraph>,
     /// Shards of parallel fragments.
     pub parallelism: u32,
-    /// Those of its columns: they come and go with it.
+    /// Sequences owned by its columns, created and dropped with it.
     #[serde(deserialize_with = "eddyline_protocol::codec::since::<3, _, _>")]
     pub sequences: Vec<Relation>,
     /// Given if it is created in a transaction.
@@ -136,7 +131,7 @@ impl NewRelation {
 /// A domain's checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EpochCommit {
-    /// For people; domains are not part of the replicated state.
+    /// For diagnostics only; domains are not replicated.
     pub domain: DomainId,
     /// The epoch of the checkpoint.
     pub epoch: Epoch,
@@ -155,7 +150,7 @@ pub struct EpochCommit {
     pub changes: Vec<CatalogChange>,
 }
 
-/// What a change answered.
+/// The result of applying a change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
     /// It was applied.
@@ -171,13 +166,10 @@ pub enum Outcome {
 /// Why a change was not applied.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Refusal {
-    /// Which kind of reason.
     pub code: RefusalCode,
     /// Primary message.
     pub message: String,
-    /// Facts.
     pub detail: Option<String>,
-    /// Advice.
     pub hint: Option<String>,
 }
 
@@ -208,7 +200,7 @@ impl Refusal {
         Refusal { code, message: message.into(), detail: None, hint: None }
     }
 
-    /// As the user sees it.
+    /// Converts it to the user-facing error.
     pub fn to_error(&self) -> Error {
         let mut error = match self.code {
             RefusalCode::DuplicateTable => Error::user(SqlState::DUPLICATE_TABLE, &self.message),

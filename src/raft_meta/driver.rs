@@ -23,9 +23,9 @@ use tokio::time::Instant;
 
 /// Longest wait for a build; the executor loads state in it.
 const BUILD_TIMEOUT: Duration = Duration::from_secs(120);
-/// After so long a reset is reported and tried again: shards that may still write forbid a rebuild.
+/// A longer reset is logged and retried: no rebuild may start while old shards can still write.
 const RESET_TIMEOUT: Duration = Duration::from_secs(30);
-/// The compute node in this process, where it is the only one.
+/// The node id of a standalone server.
 pub(crate) const OWN_NODE: NodeId = NodeId(1);
 /// Shortest sleep, so that a deadline in the past cannot make the task spin.
 const SHORTEST_SLEEP_US: u64 = 200;
@@ -57,26 +57,24 @@ impl VersionSink for NoStore {
     fn install(&self, _: Arc<Version>) {}
 }
 
-/// How often jobs are looked for that do not go on.
+/// How often the lag of stuck jobs is measured.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// A question with who waits for the answer.
+/// A request with its response channel.
 pub(crate) struct Request {
     pub ask: Ask,
     pub answer: oneshot::Sender<Result<Answer>>,
 }
 
-/// What compute nodes do, in a cluster.
+/// Events of remote compute nodes.
 pub(crate) enum NodeEvent {
-    /// One came, without shards.
+    /// A node connected; it has no shards.
     Up { node: NodeId, executor: Arc<dyn Executor> },
-    /// It is gone.
     Down { node: NodeId, error: Error },
-    /// It has told something.
     Said { node: NodeId, event: ExecutorEvent },
 }
 
-/// Everything that the task owns.
+/// Runs the coordinator and performs its effects.
 pub(crate) struct Driver {
     pub coordinator: Coordinator,
     pub term: u64,
@@ -84,9 +82,9 @@ pub(crate) struct Driver {
     /// Compute nodes.
     pub executors: BTreeMap<NodeId, Arc<dyn Executor>>,
     pub store: Arc<dyn VersionSink>,
-    /// Of the compute node in this process.
+    /// Events of the local compute node.
     pub events: mpsc::UnboundedReceiver<ExecutorEvent>,
-    /// Of the others.
+    /// Events of remote compute nodes.
     pub nodes: mpsc::UnboundedReceiver<NodeEvent>,
     pub requests: mpsc::Receiver<Request>,
     pub frontiers: watch::Sender<Arc<Frontiers>>,
@@ -94,9 +92,9 @@ pub(crate) struct Driver {
     pub halted: watch::Sender<Option<Error>>,
     pub answers: BTreeMap<Ticket, oneshot::Sender<Result<Answer>>>,
     pub next_ticket: Ticket,
-    /// When each node last asked how things are, which it does all the time.
+    /// Each node's last status request, which serves as its heartbeat.
     pub heard: BTreeMap<NodeId, Instant>,
-    /// Builds, resets and writes on their way; as many as the coordinator asked for.
+    /// Builds, resets and Raft writes in flight; the coordinator bounds their number.
     pub work: FuturesUnordered<BoxFuture<'static, Event>>,
 }
 
@@ -108,7 +106,7 @@ impl Driver {
     /// Runs until the coordinator has stopped, every handle is gone, or another node leads.
     pub async fn run(mut self, deposed: impl Future<Output = ()>) {
         tokio::pin!(deposed);
-        // An alert on what grows needs to have seen it before.
+        // Export the counters at zero, so that alerts see their first increase.
         metrics::counter!("eddyline_domain_rollbacks_total").increment(0);
         metrics::counter!("eddyline_domain_quarantines_total").increment(0);
         for node in self.executors.keys().copied().collect::<Vec<_>>() {
@@ -136,7 +134,7 @@ impl Driver {
                 },
                 () = clock::sleep_until(look) => {
                     look = clock::now() + LOOK;
-                    // What does not move tells nothing of itself.
+                    // A stuck job publishes no frontier, so its freshness is recorded here.
                     for (job, seconds) in self.coordinator.behind(clock::unix_millis()).filter(|(_, seconds)| *seconds >= LOOK.as_secs_f64()) {
                         metrics::gauge!("eddyline_freshness_seconds", "job" => job.to_string()).set(seconds);
                     }
@@ -151,7 +149,7 @@ impl Driver {
     fn node(&mut self, event: NodeEvent) {
         match event {
             NodeEvent::Up { node, executor } => {
-                // What the coordinator has to say to an earlier life of the node goes nowhere.
+                // Discard the effects meant for the node's previous connection.
                 self.executors.remove(&node);
                 self.step(Event::NodeDown { node, error: Error::unavailable(format!("compute node {node} started again")) });
                 self.executors.insert(node, executor);
@@ -184,7 +182,7 @@ impl Driver {
                 return self.step(event);
             }
         };
-        // Who asked may have given up.
+        // The caller may have been cancelled.
         let _ = answer.send(Ok(status));
     }
 
@@ -205,7 +203,7 @@ impl Driver {
 
     fn step(&mut self, event: Event) {
         let effects = self.coordinator.step(event, now());
-        // Answers last: whoever gets one must find the frontiers and the readiness that belong to it.
+        // Reply last, so that callers see the matching frontiers and readiness.
         let (answers, rest): (Vec<Effect>, Vec<Effect>) = effects.into_iter().partition(|e| matches!(e, Effect::Reply { .. }));
         rest.into_iter().for_each(|effect| self.perform(effect));
         let ready = self.coordinator.is_ready();
@@ -250,7 +248,7 @@ impl Driver {
         for table in build.jobs.iter().flat_map(|j| &j.job.graph.tables) {
             self.store.register(table);
         }
-        // The coordinator hears first that a node is gone, and asks it nothing then.
+        // The coordinator learns of a lost node first, and then sends it nothing.
         let Some(executor) = self.executors.get(&node).cloned() else { return };
         let task = spawn::task("build", async move {
             clock::timeout(BUILD_TIMEOUT, executor.build(build))

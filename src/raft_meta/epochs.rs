@@ -1,4 +1,4 @@
-//! Handing out epochs from ranges that were reserved through Raft.
+//! Allocates epochs from ranges reserved through Raft.
 //!
 //! Invariant: every epoch is above all earlier ones, those of earlier leaders and of the time before a restart included,
 //! whatever the wall clock does. Pure: the caller brings the clock and carries reservations to Raft.
@@ -11,7 +11,6 @@ const AHEAD_MS: u64 = 2_000;
 /// Reserve again when less than this is left. Reservations go with the commits of checkpoints.
 const LOW_MS: u64 = 1_000;
 
-/// Hands out epochs.
 #[derive(Clone, Debug)]
 pub struct EpochAllocator {
     last: Epoch,
@@ -51,11 +50,11 @@ impl EpochAllocator {
     }
 }
 
-/// How long it takes until new epochs are of their own time again, after a restart.
+/// After a restart, the time until the wall clock passes the reserved epochs.
 pub(crate) fn ahead(reserved: Epoch, now_ms: u64) -> Duration {
     match reserved.millis().saturating_sub(now_ms) {
         ahead if ahead <= AHEAD_MS => Duration::from_millis(ahead),
-        // The clock went back. To wait for it could take for ever.
+        // The clock stepped back; the wait could be arbitrarily long.
         _ => Duration::ZERO,
     }
 }

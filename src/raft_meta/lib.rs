@@ -1,4 +1,4 @@
-//! Meta: decides, durably. Catalog, DDL, barrier coordination, commits.
+//! The meta service: catalog, DDL, barrier coordination and commits, replicated with Raft.
 //!
 //! Reading order: [`command`], [`state`] and `transactions` (the replicated state machine, pure), [`epochs`] and [`placement`] (pure helpers),
 //! [`coordinator`] (the barrier loops and DDL as `step(event) -> effects`, pure), `driver` (performs effects), `raft` (the sole home

@@ -27,14 +27,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 
-/// Requests that may wait for the coordinator.
 const REQUESTS: usize = 1024;
-/// A node that has not asked anything for so long does not run.
+/// A node without a heartbeat for this long is considered down.
 const GONE_MS: u64 = 3_000;
-/// Longest wait for answers that need no work of a domain.
+/// Timeout of requests that need no work from a domain.
 const SHORT: Duration = Duration::from_secs(30);
 
-/// Settings of the meta service, resolved.
 #[derive(Clone, Debug)]
 pub struct MetaConfig {
     /// Barriers, checkpoints, failures.
@@ -43,7 +41,7 @@ pub struct MetaConfig {
     pub raft: RaftSettings,
     /// Shards of parallel fragments of new jobs.
     pub parallelism: u32,
-    /// Epochs tell when something was committed: after a restart no barrier flows before the clock has passed what was reserved.
+    /// Epochs serve as commit timestamps: after a restart, barriers wait until the clock has passed the reserved range.
     pub epochs_tell_time: bool,
 }
 
@@ -53,14 +51,14 @@ impl Default for MetaConfig {
     }
 }
 
-/// See the crate's documentation. Cheap to clone.
+/// A node's handle of the meta service. Cheap to clone.
 #[derive(Clone)]
 pub struct Meta {
     inner: Arc<Inner>,
 }
 
 struct Inner {
-    /// This node; 0: there is no other.
+    /// This node; 0: standalone.
     node: NodeId,
     /// The member of the Raft group in this process, if there is one.
     raft: Option<Arc<RaftNode>>,
@@ -72,20 +70,20 @@ struct Inner {
     catalog: watch::Receiver<Arc<Catalog>>,
     ready: watch::Sender<bool>,
     halted: watch::Sender<Option<Error>>,
-    /// How many commands readers here have seen the effect of, where they follow a leader.
+    /// In a cluster: the number of commands whose effects are visible to local readers.
     shown: watch::Sender<u64>,
     _lock: DirectoryLock,
 }
 
-/// How questions reach the coordinator.
+/// How requests reach the coordinator.
 enum Way {
-    /// It is in this process and nowhere else.
+    /// Standalone: a channel within this process.
     Here(mpsc::Sender<Request>),
-    /// It is where the leader is.
+    /// Cluster: RPC to the leader.
     Leader(Arc<Leader>),
 }
 
-/// What a node of a cluster has in its data directory.
+/// A node's identity and role in its cluster.
 #[derive(Clone, Debug)]
 pub struct Membership {
     /// Name of the cluster, for handshakes.
@@ -94,9 +92,9 @@ pub struct Membership {
     pub node: NodeId,
     /// It is a member of the Raft group.
     pub is_member: bool,
-    /// It is the first one, and founds the group if its disk is empty.
+    /// It bootstraps the Raft group if its disk is empty.
     pub founds: bool,
-    /// Where others reach it.
+    /// Its advertised address.
     pub address: String,
     /// How members reach each other.
     pub transport: Transport,
@@ -128,7 +126,7 @@ impl Meta {
         Ok(Meta { inner: Arc::new(inner) })
     }
 
-    /// Takes part in a cluster: as a member of the Raft group, whose answers to other nodes are to be served with what is returned, or as one that follows it.
+    /// Joins a cluster. A Raft member also returns the RPC handler to serve; any other node follows the state feed.
     pub async fn in_cluster(
         dir: &Path,
         config: MetaConfig,
@@ -173,9 +171,9 @@ impl Meta {
         Ok((Meta { inner: Arc::new(inner) }, service))
     }
 
-    /// Gives a new cluster its identity, and the key of its secrets. Only its first member may, when it leads.
+    /// Sets a new cluster's id and secret key. Only for its first member, as leader.
     pub async fn found(&self, cluster: u64, key: Vec<u8>) -> Result<()> {
-        // Founding is repeated if the node restarts before it has applied its log.
+        // The bootstrap is repeated if the node restarts before it has applied its log.
         self.write_at_start(Change::Found { cluster, key }).await.or_else(|e| if self.cluster() == cluster { Ok(()) } else { Err(e) })
     }
 
@@ -209,7 +207,7 @@ impl Meta {
         }
     }
 
-    /// The state for a backup, with all that was decided before; without the key of the secrets, which is not to lie beside them.
+    /// The state for a backup, including all earlier changes. Omits the key, which must not be stored with the secrets.
     pub async fn backup(&self) -> Result<(Arc<Version>, Vec<u8>)> {
         self.confirm().await?;
         let state = MetaState { key: Vec::new(), ..self.state().as_ref().clone() };
@@ -223,7 +221,7 @@ impl Meta {
         if known == Some(true) { Ok(()) } else { Err(Error::unavailable("no meta node was reached in time")) }
     }
 
-    /// Follows the replicated state into a store, and lets readers see what is committed. For nodes of a cluster; ends with the process.
+    /// Installs each committed version in the store and publishes its frontiers. For cluster nodes; runs until the process exits.
     pub async fn show(&self, store: impl VersionSink) {
         let mut state = self.inner.state.clone();
         let mut shown: Option<Arc<MetaState>> = None;
@@ -235,7 +233,7 @@ impl Meta {
             if shown.as_ref().is_none_or(|s| s.version.id != now.version.id) {
                 store.install(now.version.clone());
             }
-            // After the files that they need.
+            // Publish frontiers only after installing the files that they need.
             let frontiers = now.frontiers();
             self.inner.frontiers.send_if_modified(|old| {
                 let is_new = **old != frontiers;
@@ -253,7 +251,7 @@ impl Meta {
         }
     }
 
-    /// Enters this process into the cluster, or tells the others what it is now; gives its number.
+    /// Adds this process to the cluster or updates its description; returns its node id.
     pub async fn register(leader: &Leader, node: Option<NodeId>, info: NodeInfo, wait: Duration) -> Result<NodeId> {
         match leader.ask(Ask::Register { node, info: Box::new(info) }, Some(wait)).await? {
             (Answer::Plain(Reply::Registered(node)), _) => Ok(node),
@@ -266,7 +264,6 @@ impl Meta {
         self.state().nodes.clone()
     }
 
-    /// Whether there are no other nodes.
     pub fn is_alone(&self) -> bool {
         matches!(self.inner.way, Way::Here(_))
     }
@@ -281,12 +278,12 @@ impl Meta {
         self.state().key.clone()
     }
 
-    /// How many coordinators there were, this one included: of two copies of a directory the one that was used longer has more.
+    /// The number of coordinator starts, including this one. Tells which of two copies of a data directory was used longer.
     pub fn leads(&self) -> u64 {
         self.state().leads
     }
 
-    /// The node that takes the statements of a table, while it runs.
+    /// The node that holds a running table's DML queue.
     pub async fn queue_of(&self, job: JobId) -> Result<Option<NodeId>> {
         match self.question(Ask::QueueOf { job }, Some(SHORT)).await? {
             Answer::Queue(node) => Ok(node),
@@ -294,7 +291,7 @@ impl Meta {
         }
     }
 
-    /// Starts deciding: builds the jobs that exist and lets barriers flow. `store` must have been opened with [`Meta::version`].
+    /// Starts the coordinator, which builds the existing jobs. `store` must have been opened with [`Meta::version`].
     /// The events need no bound: they are few for each barrier in flight. To be called once.
     pub async fn start(
         &self,
@@ -359,23 +356,21 @@ impl Meta {
         move || Some(Meta { inner: inner.upgrade()? }.catalog())
     }
 
-    /// Tells when the catalog changes.
     pub fn watch_catalog(&self) -> watch::Receiver<Arc<Catalog>> {
         self.inner.catalog.clone()
     }
 
-    /// How far readers may look.
+    /// The epochs that readers may see.
     pub fn frontiers(&self) -> Arc<Frontiers> {
         self.inner.frontiers.borrow().clone()
     }
 
-    /// Tells when a frontier moves.
     pub fn watch_frontiers(&self) -> watch::Receiver<Arc<Frontiers>> {
         self.inner.frontiers.subscribe()
     }
 
-    /// Creates a relation and, with a graph, its job; returns when it is durable and readable (a backfill may take long; who stops waiting does
-    /// not stop the job). The relation's number is ignored; its `table` and all numbers in the graph are local, relation 0 is the new one.
+    /// Creates a relation and, with a graph, its job; returns when it is durable and readable. Dropping the future does not cancel the
+    /// backfill. The relation's id is ignored; its `table` and all ids in the graph are local, and relation 0 is the new one.
     /// Errors: 42P07 for a taken name, 42P01 if something it reads is gone, or what made the job fail.
     /// `token`: any number that no other CREATE has at the moment, for [`Meta::cancel_create`].
     /// A parallelism of 0 is the default one.
@@ -405,7 +400,7 @@ impl Meta {
         self.is_alone() || self.state().codec >= 15
     }
 
-    /// The shards that a job has unless it says otherwise.
+    /// The default parallelism of new jobs.
     pub fn parallelism(&self) -> u32 {
         self.inner.config.parallelism
     }
@@ -424,7 +419,7 @@ impl Meta {
         self.ask(Ask::CloseGate { token, changes }, None).await.map(drop)
     }
 
-    /// Ends a CREATE, which then fails and leaves nothing behind, unless it is all but done.
+    /// Cancels and cleans up a CREATE, unless it is about to complete.
     pub async fn cancel_create(&self, token: u64) -> Result<()> {
         self.ask(Ask::CancelCreate { token }, Some(SHORT)).await.map(drop)
     }
@@ -441,7 +436,7 @@ impl Meta {
         self.ask(Ask::Catalog { change: Box::new(change) }, Some(Duration::from_secs(60))).await.map(drop)
     }
 
-    /// Brings jobs into one domain for a while: what is then written into their tables in one epoch is committed, and seen, as one.
+    /// Colocates jobs in one domain for a while, so that writes to their tables in one epoch commit and become visible atomically.
     pub async fn join(&self, jobs: BTreeSet<JobId>) -> Result<()> {
         self.ask(Ask::Join { jobs }, Some(Duration::from_secs(60))).await.map(drop)
     }
@@ -451,7 +446,7 @@ impl Meta {
         self.ask(Ask::RequestCheckpoint { job }, Some(SHORT)).await.map(drop)
     }
 
-    /// Asks for a barrier as soon as possible: somebody waits to see rows of the job, durable or not.
+    /// Requests a barrier that makes the job's rows visible, though not necessarily durable.
     pub async fn hasten(&self, job: JobId) -> Result<()> {
         self.ask(Ask::Hasten { job }, Some(SHORT)).await.map(drop)
     }
@@ -466,7 +461,7 @@ impl Meta {
         self.ask(Ask::Flush, Some(wait)).await.map(drop)
     }
 
-    /// Quarantined jobs run again, as far as nothing that they read has gone on without them; returns when that is decided.
+    /// Resumes quarantined jobs that have missed no input; returns when that is committed.
     pub async fn recover(&self) -> Result<()> {
         self.ask(Ask::Recover, Some(SHORT)).await.map(drop)
     }
@@ -487,12 +482,12 @@ impl Meta {
         self.ask(Ask::AdvanceFence { compactions_below }, None).await.map(drop)
     }
 
-    /// As [`Meta::confirm`], for as long as the log takes.
+    /// As [`Meta::confirm`], without a timeout.
     pub async fn settle(&self) -> Result<()> {
         self.ask(Ask::Confirm, None).await.map(drop)
     }
 
-    /// Asks for the right to compact, or to keep it; 0: another node has it.
+    /// Acquires or renews the compactor lease; returns 0 if another node holds it.
     pub async fn lease_compactor(&self, node: NodeId, lease: u64) -> Result<u64> {
         match self.ask(Ask::LeaseCompactor { node, lease }, Some(SHORT)).await? {
             Reply::Lease(lease) => Ok(lease),
@@ -509,7 +504,7 @@ impl Meta {
         self.ask(Ask::Vacate { node }, Some(wait)).await.map(drop)
     }
 
-    /// Makes a member of the meta group lead it. What writes waits for about a second.
+    /// Transfers leadership to a member. Writes pause for about a second.
     pub async fn promote(&self, node: NodeId) -> Result<()> {
         if self.is_alone() {
             return Err(Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, "this server is alone: there is no other node that could lead"));
@@ -517,7 +512,7 @@ impl Meta {
         self.ask(Ask::Promote { node }, Some(SHORT)).await.map(drop)
     }
 
-    /// If this node leads, lets another one: who waits for an election waits longer.
+    /// If this node is the leader, transfers leadership, which is faster than waiting for an election.
     pub async fn step_down(&self) -> Result<()> {
         let status = self.status().await?;
         let has_vote = |node: &NodeId| self.nodes().get(node).is_some_and(|info| info.does(Role::Meta));
@@ -529,7 +524,7 @@ impl Meta {
         }
     }
 
-    /// Makes a node leave the cluster. One that runs is refused: it would go on as if it belonged to it.
+    /// Removes a stopped node. A running node is rejected, since it would keep acting as part of the cluster.
     pub async fn remove(&self, node: NodeId) -> Result<()> {
         let status = self.status().await?;
         if status.heard_ms.get(&node).is_some_and(|ago| *ago < GONE_MS) {
@@ -539,7 +534,7 @@ impl Meta {
         self.ask(Ask::Remove { node }, Some(SHORT)).await.map(drop)
     }
 
-    /// Returns when all that was decided before is known here.
+    /// Waits until all earlier changes are visible on this node.
     pub async fn confirm(&self) -> Result<()> {
         self.ask(Ask::Confirm, Some(SHORT)).await.map(drop)
     }
@@ -549,7 +544,6 @@ impl Meta {
         self.ask(Ask::Pause { paused }, Some(SHORT)).await.map(drop)
     }
 
-    /// The state of affairs.
     pub async fn status(&self) -> Result<MetaStatus> {
         match self.question(Ask::Status { node: self.inner.node }, Some(SHORT)).await? {
             Answer::Status(status) => Ok(*status),
@@ -565,13 +559,13 @@ impl Meta {
         }
     }
 
-    /// Waits until every job that is to run runs; false when the time is up.
+    /// Waits until every job that should run is running; false when the time is up.
     pub async fn wait_ready(&self, wait: Duration) -> bool {
         let mut ready = self.inner.ready.subscribe();
         clock::timeout(wait, async move { ready.wait_for(|r| *r).await.is_ok() }).await.unwrap_or(false)
     }
 
-    /// Waits until meta can decide nothing any more because its log cannot be written: the process should end. Normally never returns.
+    /// Waits until meta halts because its log cannot be written; the process should then exit. Normally never returns.
     pub async fn wait_halted(&self) -> Error {
         let mut halted = self.inner.halted.subscribe();
         let Some(raft) = &self.inner.raft else { return std::future::pending().await };
@@ -582,7 +576,7 @@ impl Meta {
         }
     }
 
-    /// Whether every job that is to run runs.
+    /// Whether every job that should run is running.
     pub fn is_ready(&self) -> bool {
         *self.inner.ready.borrow()
     }
@@ -595,8 +589,8 @@ impl Meta {
         }
     }
 
-    /// A last checkpoint of all domains, then the end of all shards and of Raft. An error says that the last checkpoint did not come about
-    /// in time; nothing acknowledged is lost by that. A node of a cluster only ends its part: the others go on.
+    /// Takes a final checkpoint, then stops all shards and Raft. An error means that the checkpoint timed out; no acknowledged write is
+    /// lost. In a cluster, only this node stops.
     pub async fn shutdown(&self, wait: Duration) -> Result<()> {
         let decides = matches!(self.inner.way, Way::Here(_)) && self.inner.unstarted.lock().is_none();
         let result = if decides { self.ask(Ask::Shutdown, Some(wait)).await.map(drop) } else { Ok(()) };
@@ -623,7 +617,7 @@ impl Meta {
                 }
                 Way::Leader(leader) => {
                     let (answer, commands) = leader.ask(ask, wait).await?;
-                    // Who asked finds here what the answer speaks of.
+                    // Read your writes: wait until the local state includes the request's effects.
                     let mut shown = self.inner.shown.subscribe();
                     shown.wait_for(|shown| *shown >= commands).await.map_err(|_| stopped())?;
                     Ok(answer)
@@ -635,7 +629,7 @@ impl Meta {
             // A backfill takes as long as the data need, and background work waits for a slow log.
             None => work.await,
         };
-        // There is no other node to be asked.
+        // There is no other node to retry at.
         result.map_err(|e| if e.sqlstate() == INTERRUPTED { stopped() } else { e })
     }
 }

@@ -115,7 +115,7 @@ impl MetaState {
         let owner = match (self.catalog.secrets.get(name), replace) {
             (Some(_), false) => return Err(duplicate("secret", name)),
             (None, true) => return Err(undefined("secret", name)),
-            // Who changes a secret does not take it over.
+            // Altering a secret does not change its owner.
             (known, _) => known.unwrap_or(secret).owner.clone(),
         };
         self.edit(|catalog| catalog.secrets.insert(name.to_owned(), Secret { owner, ..secret.clone() }))
@@ -157,7 +157,7 @@ impl MetaState {
         })
     }
 
-    /// What is bound names a sequence by its number and looks at nothing of it: the catalog keeps its version.
+    /// Plans refer to a sequence only by id, so the catalog version is unchanged.
     fn set_sequence(&mut self, id: ObjectId, from: &Sequence, to: &Sequence) -> Result<Outcome, Refusal> {
         let known = self.catalog.relations.get(&id).and_then(|r| r.sequence.as_ref());
         let Some(known) = known else {
@@ -172,13 +172,13 @@ impl MetaState {
         Ok(Outcome::Done)
     }
 
-    /// Other columns for a table. Whoever is created from now on has a larger number than `next_object`, and knows them as they are now.
+    /// Changes a table's columns. Relations with ids from `next_object` on are planned against the new columns.
     fn alter_table(&mut self, new: &Relation, graph: Option<&FragmentGraph>, from: &[ColumnDef]) -> Result<Outcome, Refusal> {
         let changed = || Refusal::new(RefusalCode::Changed, format!("table \"{}\" was altered at the same time", new.name));
         let known = self.catalog.relations.get(&new.id).filter(|r| r.has_columns(from) && !self.catalog.staged.contains_key(&r.id));
         let known = known.ok_or_else(changed)?;
         self.check_references(new)?;
-        // Its transaction may have prepared the storage for this change and later ones: that stays, and so does its plan.
+        // The transaction may have prepared storage for this change and later ones: keep that storage and its plan.
         let mut columns = new.columns.clone();
         for ((column, stored), _) in
             columns.iter_mut().zip(&known.columns).zip(from).filter(|((_, stored), seen)| stored.nullable && !seen.nullable)
@@ -251,7 +251,7 @@ impl MetaState {
     }
 }
 
-/// Other options for a connector, wherever it runs.
+/// Replaces a connector's options in every job that uses it.
 fn configure(catalog: &mut Catalog, id: ObjectId, options: BTreeMap<String, String>, definition: String) {
     let Some(relation) = catalog.relations.get_mut(&id).map(Arc::make_mut) else { return };
     relation.definition = definition;

@@ -1,4 +1,4 @@
-//! Which jobs hang together, and where their shards run. Pure functions of the catalog: the only place that decides how many shards there are.
+//! Job dependencies and shard placement. Pure functions of the catalog, and the only place that decides shard counts.
 
 use eddyline_protocol::control::{BuildJob, Places};
 use eddyline_protocol::plan::Parallelism;
@@ -24,10 +24,10 @@ pub fn attachment(job: &Job) -> Option<Mutation> {
     (!edges.is_empty()).then_some(Mutation::Attach { edges })
 }
 
-/// Chooses a node for every shard of jobs that are built together, and repeats where the fragments run that feed them.
+/// Chooses a node for every shard of jobs that are built together. The result includes their upstream fragments.
 ///
-/// Shards of a job are spread from the least loaded node on. A fragment that reads another one's table is where that one is: it reads what is not in the
-/// object store yet. The queues of statements are all on one node, so that the changes of a transaction are in one epoch.
+/// Shards are spread starting at the least loaded node. A fragment that reads another's table is colocated with it, because it reads rows
+/// that are not uploaded yet. All DML queues are on one node, so that a transaction's changes share an epoch.
 pub fn place(catalog: &Catalog, jobs: &[BuildJob], running: &Places, nodes: &BTreeSet<NodeId>) -> Places {
     let mut load: BTreeMap<NodeId, usize> = nodes.iter().map(|n| (*n, 0)).collect();
     for node in running.values().flatten() {
@@ -49,7 +49,7 @@ pub fn place(catalog: &Catalog, jobs: &[BuildJob], running: &Places, nodes: &BTr
                     let shards = job.parallelism.clamp(1, vnode::VNODE_COUNT as u32);
                     order.iter().copied().cycle().take(shards as usize).collect()
                 }
-                // Below: what it follows may be in a job that comes later.
+                // Placed below: the fragment that it follows may be in a later job.
                 Parallelism::SameAs(_) => continue,
             };
             for node in &chosen {
@@ -80,13 +80,13 @@ pub fn place(catalog: &Catalog, jobs: &[BuildJob], running: &Places, nodes: &BTr
     places
 }
 
-/// The nodes that take part in a job: those with its shards, and those with shards that send to it, which need the way to the receivers.
+/// The nodes with shards of a job, and those with upstream shards, which need routes to it.
 pub fn hosts(job: &Job, places: &Places) -> BTreeSet<NodeId> {
     let fragments = job.graph.fragments.iter().map(|f| f.id).chain(job.graph.edges.iter().filter_map(sender));
     fragments.filter_map(|id| places.get(&id)).flatten().copied().collect()
 }
 
-/// Whether jobs that run would be placed better if they were placed anew: fewer shards on nodes that are not to be used, or spread more evenly.
+/// Whether a new placement would put fewer shards on unusable nodes, or spread them more evenly.
 pub fn would_gain(catalog: &Catalog, jobs: &[BuildJob], running: &Places, nodes: &BTreeSet<NodeId>) -> bool {
     let own: BTreeSet<FragmentId> = jobs.iter().flat_map(|j| &j.job.graph.fragments).map(|f| f.id).collect();
     let mut others = running.clone();
@@ -96,7 +96,7 @@ pub fn would_gain(catalog: &Catalog, jobs: &[BuildJob], running: &Places, nodes:
     cost(&anew, nodes) < cost(running, nodes)
 }
 
-/// Shards where none should be, and how unevenly the others are spread.
+/// The number of shards on unusable nodes, and the imbalance of the rest.
 fn cost(places: &Places, nodes: &BTreeSet<NodeId>) -> (usize, usize) {
     let mut load: BTreeMap<NodeId, usize> = BTreeMap::new();
     places.values().flatten().for_each(|node| *load.entry(*node).or_default() += 1);

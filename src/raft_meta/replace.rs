@@ -8,8 +8,8 @@ use eddyline_types::ObjectId;
 use std::sync::Arc;
 
 impl MetaState {
-    /// Each new relation gets the name, the owner, the rights and the comments of its old one, which gets its name: for every reader at once. Refused while
-    /// something reads an old one that does not go with them.
+    /// Atomically swaps the names of each pair; the new relation inherits the owner, privileges and comments. Rejected while an old
+    /// relation has a dependent that is not replaced with it.
     pub(crate) fn swap(&mut self, pairs: &[(ObjectId, ObjectId)]) -> Result<Outcome, Refusal> {
         for (old, new) in pairs {
             if let Some(gone) = [old, new].into_iter().find(|id| !self.catalog.relations.contains_key(id)) {
@@ -35,7 +35,7 @@ impl MetaState {
     }
 }
 
-/// Gives a relation the owner, rights, comments, sequences and referencing foreign keys of its predecessor.
+/// Gives a relation the owner, privileges, comments, sequences and referencing foreign keys of its predecessor.
 pub(crate) fn hand_over(catalog: &mut Catalog, old: ObjectId, new: ObjectId) {
     let Some((owner, heir)) = catalog.relations.get(&old).map(|r| r.owner.clone()).zip(catalog.relations.get_mut(&new)) else { return };
     Arc::make_mut(heir).owner = owner;

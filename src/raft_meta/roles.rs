@@ -1,6 +1,6 @@
-//! Users, and what they may do, in the replicated state.
+//! Roles and privileges in the replicated state.
 //!
-//! As soon as one has a password all need one, so `root` gets its own first: nobody locks himself out.
+//! Once any role has a password, all logins need one. `root` must get its password first, to prevent a lockout.
 
 use crate::command::{Outcome, Refusal, RefusalCode};
 use crate::state::MetaState;
@@ -74,7 +74,7 @@ impl MetaState {
         Ok(Outcome::Done)
     }
 
-    /// What they were given goes with them, what they own does not.
+    /// Drops roles with their grants. Rejected if they own objects.
     pub(crate) fn drop_roles(&mut self, names: &[String]) -> Result<Outcome, Refusal> {
         for name in names {
             if name == ROOT {
@@ -99,7 +99,7 @@ impl MetaState {
         Ok(Outcome::Done)
     }
 
-    /// Those that have expired by then make room for it.
+    /// Also removes expired tokens, which do not count towards the limit.
     pub(crate) fn create_token(&mut self, name: &str, token: &Token) -> Result<Outcome, Refusal> {
         check_role(&self.catalog, &token.user)?;
         let valid = || self.catalog.tokens.iter().filter(|(_, other)| other.is_valid(token.created_ms));
@@ -143,7 +143,7 @@ impl MetaState {
         Ok(Outcome::Done)
     }
 
-    /// GRANT and REVOKE of rights: all or none.
+    /// GRANT and REVOKE of privileges: all or none.
     pub(crate) fn grant(&mut self, is_given: bool, rights: &[(Object, Vec<Right>)], roles: &[String]) -> Result<Outcome, Refusal> {
         roles.iter().filter(|name| *name != EVERYBODY).try_for_each(|name| check_role(&self.catalog, name))?;
         rights.iter().try_for_each(|(object, _)| check_object(&self.catalog, object))?;
@@ -166,7 +166,7 @@ impl MetaState {
         }
         let catalog = self.change_catalog();
         for member in members {
-            // `root` has all rights anyway.
+            // `root` has all privileges anyway.
             let Some(member) = catalog.roles.get_mut(member) else { continue };
             for role in roles {
                 if is_given {
@@ -188,7 +188,7 @@ impl MetaState {
             Object::CreatedDatabase(name) => catalog.databases.get_mut(name).into_iter().for_each(|d| d.owner = owner.to_owned()),
             Object::Schema(name) => drop(catalog.schema_owners.insert(name.clone(), owner.to_owned())),
             Object::Relation(id) => {
-                // Sequences of its columns and its indexes are its own.
+                // Its indexes and column sequences change owner with it.
                 for relation in catalog.relations.values_mut().filter(|r| belongs(r, *id)) {
                     Arc::make_mut(relation).owner = owner.to_owned();
                 }
@@ -212,7 +212,7 @@ fn check_object(catalog: &Catalog, object: &Object) -> Result<(), Refusal> {
     }
 }
 
-/// Something that belongs to a role.
+/// Describes one object that the role owns, if any.
 fn owned_by(catalog: &Catalog, name: &str) -> Option<String> {
     let relation = catalog.relations.values().find(|r| r.owner == name).map(|r| format!("{} {}", r.kind.name(), r.name));
     let secret = || catalog.secrets.iter().find(|(_, s)| s.owner == name).map(|(secret, _)| format!("secret {secret}"));

@@ -16,7 +16,6 @@ use std::sync::Arc;
 /// Everything that Raft replicates. Clones share the catalog and the version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MetaState {
-    /// What exists.
     pub catalog: Arc<Catalog>,
     /// Files and committed epochs.
     pub version: Arc<Version>,
@@ -35,22 +34,22 @@ pub struct MetaState {
     /// How many commands were applied: says which of two states is newer.
     #[serde(deserialize_with = "codec::since::<6, _, _>")]
     pub commands: u64,
-    /// How many coordinators have decided so far, one after the other.
+    /// The number of coordinator starts.
     #[serde(deserialize_with = "codec::since::<6, _, _>")]
     pub leads: u64,
-    /// The node of the newest one.
+    /// The node of the latest coordinator.
     #[serde(deserialize_with = "codec::since::<6, _, _>")]
     pub leader: NodeId,
-    /// Who the cluster is; 0: it has no identity yet.
+    /// The cluster id; 0: not bootstrapped.
     #[serde(deserialize_with = "codec::since::<6, _, _>")]
     pub cluster: u64,
-    /// Seals the secrets of the cluster's catalog; a server that is alone has a file for that.
+    /// Encrypts the catalog's secrets. A standalone server keeps its key in a file.
     #[serde(deserialize_with = "codec::since::<6, _, _>")]
     pub key: Vec<u8>,
-    /// The processes of the cluster; a server that is alone is not among them.
+    /// The cluster's nodes; empty for a standalone server.
     #[serde(deserialize_with = "codec::since::<6, _, _>")]
     pub nodes: BTreeMap<NodeId, NodeInfo>,
-    /// The last number that a node was given.
+    /// The last node id allocated.
     #[serde(deserialize_with = "codec::since::<6, _, _>")]
     pub last_node: u32,
     /// The newest codec version that every node is known to read; 0: nodes of release b363a0d may take part.
@@ -58,7 +57,7 @@ pub struct MetaState {
     pub codec: u8,
 }
 
-/// Generations of a job that are remembered. Who waits for an epoch gives up long before so many are over.
+/// Generations retained per job. Commit waiters time out long before this many have passed.
 pub const KEPT_GENERATIONS: usize = 16;
 
 /// Notes that a generation has committed an epoch.
@@ -107,8 +106,8 @@ impl MetaState {
         codec::decode(bytes)
     }
 
-    /// Applies a command; `term` is that of its log entry. One outcome per change. What another leader than the entry's has decided is refused as a whole:
-    /// it did not know what was decided meanwhile.
+    /// Applies a command; `term` is that of its log entry. Returns one outcome per change. A command proposed in another term is rejected
+    /// as a whole, since it was based on stale state.
     pub fn apply(&mut self, command: &Command, term: u64) -> Vec<Outcome> {
         self.commands += 1;
         if command.term != term {
@@ -181,7 +180,7 @@ impl MetaState {
         self.nodes.iter().filter(|(_, node)| node.does(Role::Compute)).map(|(id, _)| *id).collect()
     }
 
-    /// How far all jobs are, for who sees only what is committed.
+    /// The committed frontiers of all jobs.
     pub fn frontiers(&self) -> Frontiers {
         let frontier = |job: &Arc<Job>| {
             let committed = job.graph.tables.iter().map(|t| self.committed(t.id)).max().unwrap_or_default();
@@ -196,9 +195,9 @@ impl MetaState {
             return Err(Refusal::new(RefusalCode::DuplicateObject, "only a new cluster can go on from a backup"));
         }
         let old = Self::decode(backup).map_err(|e| Refusal::new(RefusalCode::Stale, format!("the backup cannot be read: {e}")))?;
-        // Numbers of coordinators are never used again: generations have them.
+        // Coordinator numbers are part of generations and must never be reused.
         let (commands, leads, leader) = (self.commands.max(old.commands), self.leads.max(old.leads) + 1, self.leader);
-        // Its nodes are not those of the new one.
+        // The backup's nodes are not part of the new cluster.
         *self = MetaState { commands, leads, leader, cluster, key: key.to_vec(), nodes: BTreeMap::new(), last_node: 0, ..old };
         self.discard(|_| true)
     }
@@ -214,7 +213,7 @@ impl MetaState {
             self.nodes.insert(id, info.clone());
             return Ok(Outcome::Registered(id));
         }
-        // Who was at this address has lost its disk.
+        // An earlier node at this address has lost its data directory.
         self.nodes.retain(|_, known| known.address != info.address);
         self.last_node += 1;
         self.nodes.insert(NodeId(self.last_node), info.clone());
@@ -305,10 +304,10 @@ impl MetaState {
         }
     }
 
-    /// Staged relations that depend on them go too: their transactions will fail.
+    /// Also drops staged relations that depend on them, whose transactions will fail.
     pub(crate) fn drop_relations(&mut self, ids: &[ObjectId]) -> Result<Outcome, Refusal> {
         let mut ids: BTreeSet<ObjectId> = ids.iter().copied().collect();
-        // What depends on another has the greater number.
+        // One pass suffices: a dependent has a greater id than its dependencies.
         for staged in self.catalog.staged.keys().filter_map(|id| self.catalog.relations.get(id)) {
             if staged.depends_on.iter().any(|on| ids.contains(on)) {
                 ids.insert(staged.id);

@@ -1,4 +1,4 @@
-//! What people may see of meta: plain records for the system catalog, REST and tests.
+//! Meta status records for the system catalog, REST and tests.
 
 use eddyline_protocol::BarrierKind;
 use eddyline_types::{DomainId, Epoch, JobId, NodeId};
@@ -9,13 +9,10 @@ use std::collections::BTreeMap;
 /// One barrier, for `eddy_catalog.barriers`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BarrierRecord {
-    /// Its domain.
     pub domain: DomainId,
-    /// Its epoch.
     pub epoch: Epoch,
-    /// Its kind.
     pub kind: BarrierKind,
-    /// Milliseconds since the Unix epoch when it went out.
+    /// Injection time, in Unix milliseconds.
     pub injected_ms: u64,
     /// Rows that entered the domain in its epoch.
     pub rows: u64,
@@ -27,12 +24,10 @@ pub struct BarrierRecord {
     pub commit_us: Option<u64>,
 }
 
-/// One domain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DomainStatus {
     /// Its number, since the start of this process.
     pub id: DomainId,
-    /// Its jobs.
     pub jobs: Vec<JobId>,
     /// `building`, `running`, `stalled` (the object store takes no checkpoint), `resetting`, `waiting`.
     pub phase: Cow<'static, str>,
@@ -44,29 +39,26 @@ pub struct DomainStatus {
     pub checkpoints_in_flight: usize,
     /// Failures since the last commit.
     pub failures: u32,
-    /// What ended the last attempt, or what the object store says.
+    /// The error that ended the last attempt or stalls the upload.
     pub last_error: Option<String>,
 }
 
-/// The whole of meta.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MetaStatus {
     /// This node's number in the Raft group.
     pub node: u64,
     /// Raft term.
     pub term: u64,
-    /// Who leads.
     pub leader: Option<u64>,
     /// Index of the newest log entry.
     pub last_log: Option<u64>,
     /// Index of the newest applied entry.
     pub last_applied: Option<u64>,
-    /// All domains.
     pub domains: Vec<DomainStatus>,
-    /// Every job that is to run runs.
+    /// Every job that should run is running.
     pub ready: bool,
-    /// Why nothing is decided any more, if so.
+    /// The error that halted the coordinator, if any.
     pub halted: Option<String>,
-    /// Milliseconds since the leader heard of each node.
+    /// Milliseconds since each node's last heartbeat.
     pub heard_ms: BTreeMap<NodeId, u64>,
 }

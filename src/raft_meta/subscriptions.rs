@@ -1,4 +1,4 @@
-//! Who follows changes, in the replicated state.
+//! Subscriptions, their cursors and change feed retention in the replicated state.
 
 use crate::command::{Outcome, Refusal, RefusalCode};
 use crate::state::MetaState;
@@ -16,12 +16,12 @@ fn role_of(cursor: &str) -> Option<&str> {
 }
 
 impl MetaState {
-    /// Somebody follows a relation; what nobody has followed for long is forgotten.
+    /// Records that a relation has a change feed reader, and removes expired entries.
     pub(crate) fn follow(&mut self, relation: ObjectId, now_ms: u64, until_ms: u64) -> Result<Outcome, Refusal> {
         if self.catalog.relations.get(&relation).is_none_or(|r| r.table.is_none()) {
             return Err(Refusal::new(RefusalCode::UndefinedTable, format!("relation with number {relation} does not exist")));
         }
-        // Plans do not look at it: the catalog keeps its version.
+        // Plans do not depend on this, so the catalog version is unchanged.
         let followed = &mut Arc::make_mut(&mut self.catalog).followed;
         followed.retain(|_, until| *until > now_ms);
         followed.insert(relation, until_ms);
@@ -61,7 +61,7 @@ impl MetaState {
         }
     }
 
-    /// A subscription has moved to a rebuilt relation. The rows that filled it are no changes, and earlier positions must fail instead of delivering them.
+    /// Moves a subscription to a rebuilt relation. Its backfilled rows are not changes, so earlier positions must fail instead of delivering them.
     pub(crate) fn restart_subscription(&mut self, id: ObjectId) {
         let Some(newest) = self.subscribed_table(id) else { return };
         self.start_subscription(id);
@@ -79,7 +79,7 @@ impl MetaState {
         Ok(Outcome::Done)
     }
 
-    /// How far the reader of a subscription is.
+    /// Sets the position of a subscription's cursor.
     pub(crate) fn set_cursor(&mut self, id: ObjectId, cursor: &str, epoch: Option<Epoch>) -> Result<Outcome, Refusal> {
         let Some(subscription) = self.subscription_mut(id) else {
             return Err(Refusal::new(RefusalCode::UndefinedTable, "the subscription does not exist any more"));

@@ -39,7 +39,7 @@ impl MetaState {
         Ok(Outcome::Done)
     }
 
-    /// Refuses a new relation whose name is taken, or that names what is not there.
+    /// Rejects a new relation whose name is taken or that refers to a missing object.
     pub(crate) fn check_place(&self, relation: &Relation) -> Result<(), Refusal> {
         if !self.catalog.schemas.contains(&relation.schema_name) {
             return Err(Refusal::new(RefusalCode::UndefinedSchema, format!("schema \"{}\" does not exist", relation.schema_name)));

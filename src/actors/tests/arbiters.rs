@@ -1,4 +1,4 @@
-//! The engine on arbiters: the same graphs with real threads, failures, fairness and figures.
+//! The engine on arbiters: the same graphs with real threads, failures, fairness and statistics.
 #![allow(clippy::disallowed_methods, reason = "the test starts tasks on its own runtime")]
 
 use super::graphs::{self, AGG_ROWS, AGG_VIEW, JOIN_ROWS, JOIN_VIEW, SOURCE_ROWS, SOURCE_VIEW, TABLE, TABLE_ROWS, kv};
@@ -139,7 +139,7 @@ fn views_follow_and_survive_a_restart() {
                 node.build().await.unwrap();
             }
         }
-        // Until the source is at its end. Nothing compacts here: the store lets rows in later and later.
+        // Run until the source is exhausted. Without compaction, write backpressure grows.
         let offsets = loop {
             node.barrier(BarrierKind::Checkpoint).await;
             let offsets = read_offsets(&node.store, node.last).await;
@@ -183,7 +183,7 @@ impl SourceReader for Failing {
 fn a_failure_is_told_once_and_a_restart_helps() {
     super::runtime().block_on(async {
         for panics in [false, true] {
-            // The readers may fail only after the first barrier: else the start itself fails, which is another story.
+            // The readers must fail after the first barrier; otherwise the build itself would fail.
             let permit = Arc::new(Semaphore::new(0));
             let reader = permit.clone();
             let open: OpenSource = Arc::new(move |_: SourceOpening| {
@@ -238,7 +238,7 @@ fn a_job_whose_build_fails_leaves_nothing() {
     });
 }
 
-/// As many rows as wanted, at once.
+/// Produces rows without delay.
 struct Flood {
     rows: u64,
     chunk: RecordBatch,

@@ -66,7 +66,7 @@ pub fn config(open_source: OpenSource) -> WorkerConfig {
     WorkerConfig {
         node: NODE,
         directory: Arc::new(crate::exchange::Nobody),
-        // Little enough that state goes and comes back.
+        // Small enough to force evictions and cache misses.
         state_bytes: 20_000,
         arbiters: 2,
         budget: Budget { rows: 8, bytes: 1 << 20 },
@@ -83,7 +83,7 @@ pub fn config(open_source: OpenSource) -> WorkerConfig {
     }
 }
 
-/// What meta would order: all shards on this node, or spread over several.
+/// The build that meta would request: all shards on this node, or spread over several.
 pub fn build(attempt: u64, jobs: Vec<BuildJob>, running: &mut Places, nodes: &[NodeId]) -> Build {
     let nodes = nodes.iter().copied().collect();
     let places = eddyline_raft_meta::placement::place(&Catalog::default(), &jobs, running, &nodes);

@@ -63,7 +63,7 @@ struct Node {
     server: Option<Server>,
 }
 
-/// What a leader does, for nodes that do not fail.
+/// A minimal meta leader without failure handling.
 struct Cluster {
     nodes: Vec<Node>,
     events: mpsc::UnboundedReceiver<(NodeId, ExecutorEvent)>,
@@ -224,7 +224,7 @@ fn spread_jobs_give_what_they_give_on_one_node() {
                 cluster.build().await;
             }
         }
-        // Whoever cannot be reached any more fails those that send to him: nobody waits for a barrier that was lost.
+        // An unreachable node fails its senders, so that no shard waits for a lost barrier.
         cluster.nodes[1].server = None;
         cluster.inject(BarrierKind::Plain);
         let mut failed = BTreeSet::new();

@@ -30,14 +30,13 @@ struct Running {
     future: BoxFuture<'static, ()>,
 }
 
-/// The loop. Tasks are added by the hub through [`SimHost`].
+/// The scheduler. The registry adds tasks through [`SimHost`].
 pub struct Sim {
     tasks: Vec<Running>,
     added: Arc<Mutex<Vec<BoxFuture<'static, ()>>>>,
     random: SmallRng,
 }
 
-/// What the hub sees of it.
 pub struct SimHost {
     added: Arc<Mutex<Vec<BoxFuture<'static, ()>>>>,
 }

@@ -1,7 +1,7 @@
-//! A compute node takes the leader's orders over one stream, in order, and tells what happens over the same.
+//! The control stream: the leader's ordered commands to a compute node, and the node's events in return.
 //!
-//! When the stream ends, both sides draw the same conclusion: the node ends all its shards, and the leader places them anew. So a node never runs shards for a leader
-//! that cannot reach it, and a new leader finds none.
+//! When the stream ends, the node stops all its shards and the leader reschedules them. So a node never runs shards for a leader that
+//! cannot reach it, and a new leader finds none running.
 
 use super::leader::Leader;
 use super::method;
@@ -21,12 +21,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
-/// How long the other side may take nothing.
+/// How long a send may make no progress.
 const SEND_WAIT: Duration = Duration::from_secs(20);
-/// How long a node looks for a leader before it says that there is none; it looks on.
+/// How long a node searches for a leader before it logs the failure and retries.
 const FIND_WAIT: Duration = Duration::from_secs(10);
 
-/// What the leader wants; as [`Executor`] has it.
+/// From leader to node; mirrors [`Executor`].
 #[derive(Serialize, Deserialize)]
 enum Order {
     Build { id: u64, build: Build },
@@ -35,7 +35,7 @@ enum Order {
     Reset { id: u64, jobs: Vec<JobId> },
 }
 
-/// What the node says.
+/// From node to leader.
 #[derive(Serialize, Deserialize)]
 enum Said {
     Event(ExecutorEvent),
@@ -54,7 +54,7 @@ async fn next<T: DeserializeOwned>(from: &mut eddyline_rpc::Receiving<'_>) -> Re
     from.next_long().await?.map(|bytes| codec::decode(&bytes)).transpose()
 }
 
-/// A node's executor, as its leader has it.
+/// The leader's proxy for a node's executor.
 struct Remote {
     orders: mpsc::UnboundedSender<Order>,
     answers: Arc<Mutex<Answers>>,
@@ -89,7 +89,7 @@ impl Executor for Remote {
     }
 
     fn inject(&self, attempt: u64, jobs: Arc<[JobId]>, barrier: Barrier) {
-        // If the node is gone, the leader hears of it.
+        // A closed stream is reported separately as a lost node.
         let _ = self.orders.send(Order::Inject { attempt, jobs: jobs.to_vec(), barrier });
     }
 
@@ -103,10 +103,10 @@ impl Executor for Remote {
     }
 }
 
-/// The leader's side: lasts as long as the node attends.
+/// The leader's side of the stream.
 pub(crate) async fn serve(nodes: &mpsc::UnboundedSender<NodeEvent>, node: NodeId, stream: &mut Stream) -> Result<()> {
     let (sending, mut receiving) = stream.split();
-    // Says that this one leads.
+    // An empty message confirms that this node is the leader.
     sending.send(Bytes::new(), SEND_WAIT).await?;
     let (orders, mut queue) = mpsc::unbounded_channel();
     let answers: Arc<Mutex<Answers>> = Arc::default();
@@ -114,7 +114,7 @@ pub(crate) async fn serve(nodes: &mpsc::UnboundedSender<NodeEvent>, node: NodeId
     let deposed = || Error::unavailable("this node does not lead any more");
     nodes.send(NodeEvent::Up { node, executor }).map_err(|_| deposed())?;
     let send_orders = async {
-        // Ends when the leader has forgotten the node.
+        // Ends when the leader drops the node's executor.
         while let Some(order) = queue.recv().await {
             send(&sending, &order).await?;
         }
@@ -143,7 +143,7 @@ pub(crate) async fn serve(nodes: &mpsc::UnboundedSender<NodeEvent>, node: NodeId
     result
 }
 
-/// The node's side: attends whoever leads, for ever.
+/// The node's side: executes the current leader's commands and reconnects indefinitely.
 pub async fn attend(leader: Arc<Leader>, node: NodeId, executor: Arc<dyn Executor>, mut events: mpsc::UnboundedReceiver<ExecutorEvent>) {
     let mut built = BTreeSet::new();
     loop {
@@ -152,7 +152,7 @@ pub async fn attend(leader: Arc<Leader>, node: NodeId, executor: Arc<dyn Executo
             Err(error) => tracing::info!(%error, "the leader is lost"),
         }
         executor.reset(std::mem::take(&mut built).into_iter().collect()).await;
-        // News of shards that are gone.
+        // Discard the events of stopped shards.
         while events.try_recv().is_ok() {}
     }
 }

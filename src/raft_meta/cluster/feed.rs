@@ -1,7 +1,6 @@
-//! The replicated state for nodes that are no members of the Raft group: a member sends it once, and then every command that it applies.
+//! Replicates meta state to nodes outside the Raft group: a member sends a snapshot, then every command that it applies.
 //!
-//! The receiver applies the same commands with the same function, so it has what members have. A command that is missing between two is told by their numbers, and
-//! mended by the whole state.
+//! The receiver applies the commands with the same function as members. A gap in the command numbers is repaired with a new snapshot.
 
 use super::leader::Leader;
 use super::method;
@@ -17,9 +16,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{broadcast, watch};
 
-/// Commands that a slow receiver may be behind before it gets the whole state.
+/// A receiver that lags by more commands gets a snapshot.
 pub(crate) const BEHIND: usize = 1024;
-/// How long a receiver may take nothing.
+/// How long a send may make no progress.
 const SEND_WAIT: Duration = Duration::from_secs(20);
 /// Before another member is tried.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -31,7 +30,7 @@ pub(crate) struct Applied {
     pub number: u64,
     /// Term of its log entry.
     pub term: u64,
-    /// The command; `None`: the state came as a whole.
+    /// The command; `None`: a snapshot was installed.
     pub bytes: Option<Arc<Vec<u8>>>,
 }
 
@@ -41,7 +40,7 @@ enum Message {
     Command { term: u64, bytes: Vec<u8> },
 }
 
-/// Serves one receiver, as long as this member hears of a leader.
+/// Serves one receiver while this member knows a leader.
 pub(crate) async fn serve(
     state: watch::Receiver<Arc<MetaState>>,
     mut applied: broadcast::Receiver<Applied>,
@@ -73,12 +72,12 @@ pub(crate) async fn serve(
     };
     tokio::select! {
         result = send => result,
-        // It has nothing to say: that it ends is all.
+        // The receiver sends nothing; this only detects the end of the stream.
         end = receiving.next() => end.map(drop),
     }
 }
 
-/// Follows the members, one after the other, until nobody looks at the state any more.
+/// Follows a member, failing over to the next, until `state` has no receivers.
 pub(crate) async fn follow(leader: Arc<Leader>, state: watch::Sender<Arc<MetaState>>) {
     for round in 0.. {
         let followed = async {
@@ -108,7 +107,7 @@ async fn receive(stream: &mut Stream, state: &watch::Sender<Arc<MetaState>>) -> 
             }
             (Message::Command { .. }, None) => return Err(Error::internal("a member sent a command before the state")),
         };
-        // A member may be behind the one before it: what was seen is not unseen.
+        // This member may lag behind the previous one: never move the state backwards.
         state.send_if_modified(|seen| {
             let is_newer = now.commands > seen.commands;
             if is_newer {

@@ -1,4 +1,4 @@
-//! The way to the leader: tries the members until one leads, and follows it when it changes.
+//! Finds the meta leader by trying the members, and follows leader changes.
 
 use super::method;
 use crate::ask::{Answer, Ask, INTERRUPTED, NOT_LEADER};
@@ -18,14 +18,13 @@ use tokio::sync::watch;
 
 /// Before the next member is tried.
 const PAUSE: Duration = Duration::from_millis(50);
-/// For a connection to a member.
 const CONNECT_WAIT: Duration = Duration::from_secs(1);
-/// For a member to answer that it does not lead, or to take a stream.
+/// Time for a member to redirect or to accept a stream.
 const SHORT: Duration = Duration::from_secs(3);
-/// The longest wait for an answer to a question that may take as long as it takes.
+/// Stands in for an unlimited wait.
 const LONG: Duration = Duration::from_secs(365 * 86_400);
 
-/// Members and clients ask over connections that they opened themselves.
+/// Handler for outbound connections, which serve no methods.
 pub(crate) struct NothingServed;
 
 #[async_trait]
@@ -35,19 +34,19 @@ impl Handler for NothingServed {
     }
 }
 
-/// See the module's documentation.
+/// Sends requests and opens streams to the current meta leader.
 pub struct Leader {
     own: Local,
     members: Mutex<Vec<String>>,
     peers: Mutex<BTreeMap<String, Peer>>,
-    /// Who led when last asked.
+    /// The leader at the last request.
     last: Mutex<Option<String>>,
-    /// Who leads as far as the replicated state tells: that may come before the connection to the one before him is given up.
+    /// The leader according to the replicated state, which may change before the connection to the old leader times out.
     told: watch::Sender<Option<String>>,
 }
 
 impl Leader {
-    /// Members are known by their addresses. `own`: how this node introduces itself.
+    /// `members` are addresses. `own` identifies this node in handshakes.
     pub fn new(own: Local, members: Vec<String>) -> Arc<Self> {
         Arc::new(Leader {
             own,
@@ -58,7 +57,6 @@ impl Leader {
         })
     }
 
-    /// Takes note of members that came later.
     pub fn know(&self, members: impl IntoIterator<Item = String>) {
         let mut known = self.members.lock();
         for member in members {
@@ -68,7 +66,6 @@ impl Leader {
         }
     }
 
-    /// Takes note of who leads now.
     fn hear(&self, address: String) {
         let is_new = self.told.send_if_modified(|told| told.replace(address.clone()).is_none_or(|before| before != address));
         if is_new {
@@ -76,7 +73,7 @@ impl Leader {
         }
     }
 
-    /// Returns when another member than `address` is told to lead from now on.
+    /// Waits until a leader other than `address` is announced.
     async fn moved_from(&self, address: &str) {
         let mut told = self.told.subscribe();
         // The sender lives as long as we do.
@@ -87,7 +84,7 @@ impl Leader {
         }
     }
 
-    /// Returns when another member leads than the one that was asked last.
+    /// Waits until the last known leader is replaced.
     pub(crate) async fn replaced(&self) {
         let address = self.last.lock().clone().unwrap_or_default();
         self.moved_from(&address).await;
@@ -110,8 +107,8 @@ impl Leader {
         members
     }
 
-    /// Tries members until `attempt` ends with one of them, at most so long. It gets a connection, and gives `None` to go on with the next one.
-    /// `again`: it may be given up in the middle when another one leads.
+    /// Runs `attempt` against members until it returns `Some` or `wait` has passed.
+    /// `again`: the attempt may be aborted and retried when the leader changes.
     async fn with_leader<T, F>(&self, wait: Duration, again: bool, attempt: impl Fn(Connection) -> F) -> Result<T>
     where
         F: Future<Output = Option<Result<T>>>,
@@ -146,7 +143,7 @@ impl Leader {
                     Err(error) => trouble = error,
                 }
                 if has_moved {
-                    // Who leads now is asked next.
+                    // Try the new leader next.
                     break;
                 }
                 self.last.lock().take_if(|last| *last == address);
@@ -162,8 +159,8 @@ impl Leader {
         }
     }
 
-    /// Asks, and waits for the answer; `None`: as long as it takes. When the connection or the leader is lost, a question that may be repeated is; of
-    /// any other the error says that it is not known what became of it.
+    /// Sends a request; a `wait` of `None` is unlimited. If the connection or leader is lost, an idempotent request is retried, and any
+    /// other fails with an unknown outcome.
     pub async fn ask(&self, ask: Ask, wait: Option<Duration>) -> Result<(Answer, u64)> {
         let payload = Bytes::from(codec::encode(&ask)?);
         let wait = wait.unwrap_or(LONG);
@@ -175,7 +172,7 @@ impl Leader {
                 match connection.call(method::ASK, payload, left).await {
                     Ok(answer) => Some(codec::decode(&answer)),
                     Err(error) if error.sqlstate() == NOT_LEADER => {
-                        // He may know who does.
+                        // The error may carry the leader's address.
                         *self.last.lock() = error.detail().map(str::to_owned);
                         None
                     }
@@ -195,7 +192,7 @@ impl Leader {
             let opening = opening.clone();
             async move {
                 let mut stream = connection.open(method, opening, SHORT).await.ok()?;
-                // Who leads says so at once; an empty message is that.
+                // The leader confirms at once with an empty message.
                 matches!(stream.receive(SHORT).await, Ok(Some(_))).then_some(Ok(stream))
             }
         };
@@ -213,7 +210,7 @@ impl Leader {
     }
 }
 
-/// Tells `leader` who the members are and which one leads, as the replicated state says it.
+/// Keeps the client's members and leader in sync with the replicated state.
 pub(crate) async fn follow_state(mut state: watch::Receiver<Arc<MetaState>>, leader: Arc<Leader>) {
     loop {
         let now = state.borrow_and_update().clone();

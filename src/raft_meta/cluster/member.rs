@@ -1,4 +1,4 @@
-//! A member of the Raft group among others: runs the coordinator while it leads, and answers who asks.
+//! A member of a multi-node Raft group: runs the coordinator while it is leader, and serves other nodes.
 
 use super::codecs::NodeCodecs;
 use super::{attend, feed, method};
@@ -20,19 +20,18 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 
-/// Questions that may wait for the coordinator.
 const REQUESTS: usize = 4096;
-/// Between two looks at who should be a member.
+/// Interval of membership reconciliation.
 const MEMBERS_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The ways to the coordinator, while this node leads.
+/// Channels to the coordinator, while this node is leader.
 #[derive(Clone)]
 struct Office {
     requests: mpsc::Sender<Request>,
     nodes: mpsc::UnboundedSender<NodeEvent>,
 }
 
-/// See the module's documentation.
+/// A Raft node that starts a coordinator for each term in which it leads.
 pub struct Member {
     raft: Arc<RaftNode>,
     config: CoordinatorConfig,
@@ -41,7 +40,7 @@ pub struct Member {
 }
 
 impl Member {
-    /// Starts to take part. Ends with the process.
+    /// Starts the member, which runs until the process exits.
     pub(crate) fn start(raft: Arc<RaftNode>, config: CoordinatorConfig) -> Arc<Self> {
         let member = Arc::new(Member { raft, config, office: watch::channel(None).0, codecs: NodeCodecs::default() });
         spawn::task("member", member.clone().lead_when_elected());
@@ -57,7 +56,7 @@ impl Member {
                 continue;
             }
             tracing::info!(term, "leads the meta group");
-            // A new cluster may go on from a backup: nothing is decided before it is known.
+            // Wait for the bootstrap: a new cluster may be restored from a backup.
             let mut state = self.raft.state();
             let has_identity = tokio::select! {
                 known = state.wait_for(|s| s.cluster != 0) => known.is_ok(),
@@ -125,7 +124,7 @@ impl Member {
         })
     }
 
-    /// Asks the coordinator, if it is here; also gives how many commands were applied then.
+    /// Sends a request to the local coordinator; also returns the number of commands applied by then.
     pub(crate) async fn ask(&self, ask: Ask) -> Result<(Answer, u64)> {
         simulation::disturb("meta.request").await.map_err(|_| interrupted())?;
         let office = self.office()?;
@@ -141,13 +140,13 @@ impl Member {
         Ok((answer, commands))
     }
 
-    /// Answers other nodes: the Raft group, questions, feeds and compute nodes.
+    /// The RPC handler for Raft messages, requests, state feeds and control streams.
     pub fn service(self: &Arc<Self>) -> MemberService {
         MemberService { member: self.clone(), raft: self.raft.service() }
     }
 }
 
-/// Those who should be members are: nodes with the role join as learners, and vote when they have caught up; who has left the cluster leaves.
+/// Adds meta nodes as learners, promotes them to voters when they have caught up, and drops removed nodes.
 async fn keep_members(raft: &RaftNode) {
     loop {
         clock::sleep(MEMBERS_INTERVAL).await;

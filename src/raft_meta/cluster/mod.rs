@@ -1,9 +1,10 @@
-//! Meta over several nodes: who leads, how others ask it, how all follow what is replicated, and how compute nodes take its orders.
+//! Meta in a cluster: leader discovery, state replication and control of compute nodes.
 //!
-//! Reading order: [`leader`] (finding and asking it), [`feed`] (the replicated state, for nodes that are no members), [`attend`] (the leader's orders to a compute node),
-//! [`member`] (a member of the Raft group: leads when it is elected, answers the rest).
+//! Reading order: [`leader`] (client of the leader), [`feed`] (state replication to non-members), `control_stream` (commands to compute
+//! nodes), [`member`] (a member of the Raft group).
 //!
-//! Invariants: nodes that are no members apply the same commands in the same order as members; a compute node has one leader, and shards only while it attends it.
+//! Invariants: non-members apply the same commands in the same order as members; a compute node has one leader, and runs shards only
+//! while its control stream is open.
 
 pub mod attend;
 mod codecs;
@@ -11,12 +12,12 @@ pub mod feed;
 pub mod leader;
 pub mod member;
 
-/// Method numbers of the meta service; never reused. Those of the Raft group are below.
+/// RPC method numbers of the meta service; never reused. Raft uses lower numbers.
 pub mod method {
-    /// A question for the leader.
+    /// A request to the leader.
     pub const ASK: u32 = 0x110;
     /// Stream: the replicated state and its changes.
     pub const FEED: u32 = 0x111;
-    /// Stream: a compute node takes orders.
+    /// Stream: the leader's commands to a compute node.
     pub const ATTEND: u32 = 0x112;
 }

@@ -1,7 +1,7 @@
-//! ALTER TABLE: a table's shards start anew with other columns, and with them all that shares its domain. Shards that move do the same without a change.
+//! ALTER TABLE restarts the table's domain with the new columns. Rebalancing uses the same steps without a catalog change.
 //!
-//! Hold the domain's barriers back but for a last checkpoint -> when that is committed nothing is lost by ending the shards -> the catalog changes (Raft) ->
-//! reset and build, as after a failure, but nobody has read what is not durable. Statements that wait in the table's queue are told to run again.
+//! Hold barriers except for a final checkpoint -> commit it -> change the catalog (Raft) -> reset and rebuild. Unlike after a failure,
+//! nothing is lost and no reader has seen non-durable rows. Statements in the table's queue are told to retry.
 
 use super::commit::Origin;
 use super::domain::Phase;
@@ -13,28 +13,27 @@ use eddyline_types::{DomainId, Error, JobId, Result, SqlState};
 
 /// An ALTER TABLE in progress.
 pub(super) struct AlterOp {
-    /// `None`: nobody waits for it.
+    /// `None`: no reply is expected.
     ticket: Option<Ticket>,
     job: JobId,
-    /// `None`: once it is on its way, and if the shards only move.
+    /// `None` once proposed, and for rebalancing.
     change: Option<Box<CatalogChange>>,
     state: AlterState,
     deadline_us: u64,
 }
 
 enum AlterState {
-    /// For the domain.
+    /// Waiting to lock the domain.
     Waiting,
-    /// For its last checkpoint.
+    /// Waiting for the final checkpoint.
     Draining(DomainId),
-    /// The change is on its way through Raft; no barrier goes out meanwhile.
+    /// The change is proposed to Raft; barriers are held.
     Proposing(DomainId),
     /// The shards start with their new plan.
     Restarting,
 }
 
 impl AlterOp {
-    /// Who waits.
     pub fn ticket(&self) -> Option<Ticket> {
         self.ticket
     }
@@ -45,7 +44,7 @@ impl Coordinator {
         self.enter_alter(Some(ticket), job, Some(change));
     }
 
-    /// The shards of a job's domain start anew where there is room.
+    /// Restarts a job's domain with a new placement.
     pub(super) fn start_move(&mut self, job: JobId) {
         self.enter_alter(None, job, None);
         self.progress = true;
@@ -95,7 +94,7 @@ impl Coordinator {
         }
     }
 
-    /// The answer, once there is one.
+    /// Returns the result once the operation has finished.
     fn advance_alter(&mut self, op: OpId) -> Option<Result<()>> {
         let alter = self.alters.get(&op)?;
         let is_late = alter.deadline_us <= self.now.mono_us;
@@ -146,7 +145,7 @@ impl Coordinator {
         }
     }
 
-    /// The change is in the catalog, or refused.
+    /// Handles the outcome of the catalog change.
     pub(super) fn altered(&mut self, op: OpId, outcome: Outcome) {
         self.take_jobs_of_catalog();
         let held = match self.alters.get(&op).map(|a| &a.state) {
@@ -164,7 +163,7 @@ impl Coordinator {
         }
     }
 
-    /// A domain that was held failed: what is not yet on its way starts again.
+    /// The locked domain failed: an operation that was not yet proposed starts over.
     pub(super) fn release_alter(&mut self, op: OpId) {
         if let Some(AlterState::Draining(_)) = self.alters.get(&op).map(|a| &a.state) {
             self.set_alter(op, AlterState::Waiting);
@@ -179,7 +178,7 @@ impl Coordinator {
         self.restart_domain(id);
     }
 
-    /// Ends the shards of a domain whose epochs are all committed, to build them anew.
+    /// Resets and rebuilds a domain whose epochs are all committed.
     fn restart_domain(&mut self, id: DomainId) {
         let Some(domain) = self.domains.get_mut(&id) else { return };
         (domain.phase, domain.since_us) = (Phase::Failing, self.now.mono_us);

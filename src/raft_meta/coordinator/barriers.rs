@@ -1,4 +1,4 @@
-//! When a barrier goes out, and what its collection and upload mean.
+//! Barrier scheduling, and the handling of collected and uploaded barriers.
 
 use super::domain::{Checkpoint, Collecting, Domain, Phase};
 use super::{Coordinator, HISTORY, OpId};
@@ -9,7 +9,7 @@ use eddyline_types::{DomainId, Epoch, Error, JobId};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// What the next barrier of a domain is.
+/// The next barrier of a domain.
 struct Plan {
     kind: BarrierKind,
     mutation: Option<Mutation>,
@@ -26,14 +26,14 @@ impl Plan {
 /// First gap between the barriers of a domain in which a job is being created; it doubles up to the barrier interval.
 const CREATING_GAP_US: u64 = 1_000;
 
-/// Least gap between barriers that only show what statements have written.
+/// Minimum gap between barriers that only make DML visible.
 const EAGER_GAP_US: u64 = 1_000;
 
-/// After somebody had to wait for rows that others change, statements are shown at once for so long.
+/// After row contention, DML is made visible eagerly for this long.
 const CONTENDED_US: u64 = 100_000;
 
-/// Groups of domains whose barriers go out at the same moments: their messages travel together, and one command commits their checkpoints. The groups
-/// follow each other, so that not everything is done at once.
+/// Domains of one group inject barriers at the same time, so their messages are batched and one command commits their checkpoints.
+/// Groups are staggered to spread the load.
 const GROUPS: u64 = 20;
 
 impl Coordinator {
@@ -119,7 +119,7 @@ impl Coordinator {
         if domain.requested && !domain.is_gated && !domain.checkpoint_in_flight() {
             return Some(Plan::of(BarrierKind::Checkpoint));
         }
-        // The checkpoint on its way would take long: the rows can be seen before they are durable, and locks be given back.
+        // Do not wait for the checkpoint in flight: rows can be visible, and locks released, before they are durable.
         if domain.eager && self.now.mono_us >= domain.last_barrier_us + EAGER_GAP_US && self.stopping.is_none() {
             return Some(Plan::of(BarrierKind::Plain));
         }
@@ -133,17 +133,17 @@ impl Coordinator {
         })
     }
 
-    /// Sources stand still while they are told to, and while what they give could not be made durable.
+    /// Sources pause on request and while uploads are stalled.
     fn is_to_pause(&self, domain: &Domain) -> bool {
         self.paused || domain.stalled.is_some()
     }
 
-    /// Whether a domain waits for nothing but rows: most do most of the time, and every event passes all of them.
+    /// Whether a domain only waits for input. A fast path: most domains are idle, and every event visits all of them.
     pub(super) fn is_asleep(&self, id: DomainId, domain: &Domain) -> bool {
         domain.is_resting() && domain.paused == self.is_to_pause(domain) && !self.is_creating(id)
     }
 
-    /// When the periodic barrier of a running domain without a barrier on its way is due.
+    /// When the next periodic barrier is due in a running domain with none in flight.
     pub(super) fn barrier_due_us(&self, id: DomainId) -> Option<u64> {
         let domain = self.domains.get(&id)?;
         let interval = self.config.barrier_interval_ms * 1000;
@@ -156,7 +156,7 @@ impl Coordinator {
         plain.into_iter().chain(eager).chain(creating).chain(self.checkpoint_due_us(id)).min()
     }
 
-    /// When a domain does again what it does once per interval: if there are many, together with its group.
+    /// The next time for a periodic action; aligned with the domain's group if there are many domains.
     fn next_tick(&self, id: DomainId, last_us: u64, interval_us: u64) -> u64 {
         if self.domains.len() as u64 <= GROUPS {
             return last_us + interval_us;
@@ -217,7 +217,7 @@ impl Coordinator {
         if collecting.kind == BarrierKind::Initial {
             domain.phase = Phase::Running;
             domain.since_us = self.now.mono_us;
-            // Whether rows wait is not known; the sources tell by waking or by the first barriers.
+            // Assume activity until wake-ups or the first barriers show whether there is input.
             domain.idle_rounds = 0;
             domain.last_checkpoint_us = self.now.mono_us;
         }
@@ -293,7 +293,7 @@ impl Coordinator {
         }
     }
 
-    /// The object store does not take a checkpoint: nobody's fault, and no reason to start again.
+    /// Records a stalled upload, which is no job's fault and causes no rollback.
     pub(super) fn stalled(&mut self, id: DomainId, attempt: u64, error: Error) {
         if let Some(domain) = self.domains.get_mut(&id).filter(|d| d.attempt == attempt && d.is_running()) {
             domain.stalled = Some(error);
@@ -301,7 +301,7 @@ impl Coordinator {
     }
 
     pub(super) fn wake(&mut self, job: JobId, after: Option<Epoch>) {
-        // Statements wait for their commit: the barrier that ends their epoch had better be a checkpoint.
+        // DML waits for its commit, so the barrier that ends its epoch should be a checkpoint.
         let statements = self.jobs.get(&job).is_some_and(|s| s.job.graph.fragments.iter().any(|f| matches!(f.head, Head::Dml { .. })));
         let now_us = self.now.mono_us;
         if let Some(domain) = self.domain_of(job) {
@@ -315,7 +315,7 @@ impl Coordinator {
         }
     }
 
-    /// Somebody waits for rows of the job to be seen, durable or not.
+    /// Requests a barrier that makes the job's rows visible, though not necessarily durable.
     pub(super) fn hasten(&mut self, job: JobId) {
         let now_us = self.now.mono_us;
         if let Some(domain) = self.domain_of(job) {

@@ -1,4 +1,4 @@
-//! The one Raft command in flight: what it packs, what its outcome means.
+//! Batches changes into the single Raft command in flight, and handles their outcomes.
 
 use super::{Coordinator, Effect, Observation, OpId, Reply, Ticket};
 use crate::ask::{INTERRUPTED, interrupted};
@@ -8,10 +8,10 @@ use eddyline_protocol::BarrierKind;
 use eddyline_types::{DomainId, Epoch, Error, JobId, Result};
 use std::collections::BTreeSet;
 
-/// Who asked for a change.
+/// The operation that receives a change's outcome.
 #[derive(Clone, Debug)]
 pub(super) enum Origin {
-    /// The outcome interests nobody.
+    /// The outcome is ignored.
     Nobody,
     /// CREATE enters the catalog.
     Create(OpId),
@@ -29,11 +29,11 @@ pub(super) enum Origin {
     Recover(Ticket, Vec<JobId>),
     /// A compaction.
     Compact(Ticket),
-    /// A node.
+    /// A node registration.
     Register(Ticket),
-    /// Somebody waits for all that was decided before.
+    /// A request that waits for all earlier changes.
     Confirm(Ticket),
-    /// More epochs.
+    /// An epoch reservation.
     Reserve(Epoch),
     /// A checkpoint, with the creates that it completes and the gate whose changes it carries.
     Commit { domain: DomainId, epoch: Epoch, ready: Vec<OpId>, gate: Option<OpId> },
@@ -57,7 +57,7 @@ impl Coordinator {
         }
     }
 
-    /// Sends what waits, unless a command is in flight or other checkpoints of the same moment are about to come.
+    /// Proposes pending changes, unless a command is in flight or more checkpoints of the same tick are expected.
     pub(super) fn flush_commands(&mut self) {
         if self.in_flight.is_some() || self.must_linger() {
             return;
@@ -187,7 +187,7 @@ impl Coordinator {
         self.settle_all();
     }
 
-    /// The next build of a job is with the plan and the options that it has now.
+    /// Reloads plans and options from the catalog for each job's next build.
     pub(super) fn take_jobs_of_catalog(&mut self) {
         for (id, state) in &mut self.jobs {
             if let Some(job) = self.catalog.jobs.get(id) {
@@ -214,7 +214,7 @@ impl Coordinator {
                 self.settle_waiters(*job);
             }
             self.part_done(&checkpoint.tickets, Some(&refusal.to_error()));
-            // A transaction that is refused must not bring the domain nearer to quarantine.
+            // A rejected transaction must not count towards quarantine.
             let error = if is_gated { Error::unavailable(&refusal.message) } else { refusal.to_error() };
             return self.fail_domain(id, None, error);
         }
@@ -243,7 +243,7 @@ impl Coordinator {
         }
     }
 
-    /// Another node leads: what waits here is to be asked there.
+    /// Fails pending requests after a loss of leadership, so that callers retry at the new leader.
     pub fn depose(&mut self) -> Vec<Effect> {
         if self.halted.is_none() {
             let origins = self.in_flight.take().map(|batch| batch.origins).unwrap_or_default();
@@ -252,7 +252,7 @@ impl Coordinator {
         std::mem::take(&mut self.effects)
     }
 
-    /// Raft cannot be written any more, by this node at least: nothing may be decided. Everybody who waits gets the error.
+    /// Stops the coordinator because this node cannot write to Raft. All pending requests get the error.
     fn halt(&mut self, error: Error, origins: Vec<Origin>) {
         if error.sqlstate() != INTERRUPTED {
             tracing::error!(%error, "meta stops: its log cannot be written");

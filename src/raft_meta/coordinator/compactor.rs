@@ -1,6 +1,6 @@
-//! Who merges files and deletes what nobody names: one node at a time.
+//! The compactor lease: one node at a time compacts and collects garbage.
 //!
-//! A lease ends by itself when its node is not heard of. What was merged under one that is over is refused: its successor plans without it.
+//! A lease expires unless renewed. A compaction under an expired lease is rejected, since the next holder plans without it.
 
 use super::commit::Origin;
 use super::{Coordinator, LEAD_SHIFT, Reply, Ticket};
@@ -9,10 +9,9 @@ use eddyline_protocol::VersionDelta;
 use eddyline_protocol::fence::Fence;
 use eddyline_types::NodeId;
 
-/// How long a node keeps the lease without asking for it again.
+/// Lease duration without renewal.
 const LEASE_US: u64 = 30_000_000;
 
-/// The right to compact.
 pub(super) struct Lease {
     node: NodeId,
     /// Unique over all leaders.

@@ -21,18 +21,17 @@ pub(super) struct CreateOp {
     pub ticket: Option<Ticket>,
     pub job: Option<JobId>,
     token: u64,
-    /// Nobody wants it any more.
     cancelled: bool,
     state: CreateState,
     deadline_us: u64,
 }
 
 enum CreateState {
-    /// The catalog entry is on its way.
+    /// The catalog entry is proposed.
     Proposing,
-    /// For the domains that it reads.
+    /// Waiting to lock the upstream domains.
     Waiting,
-    /// Locked domains run dry before they merge.
+    /// The locked domains drain before they merge.
     Draining(BTreeSet<DomainId>),
     /// Its shards are being built.
     Building(DomainId),
@@ -40,9 +39,9 @@ enum CreateState {
     Attaching,
     /// Barriers flow; the checkpoint after the backfill ends it.
     Backfilling,
-    /// It has a domain of its own, which starts.
+    /// Its own new domain is starting.
     Starting(DomainId),
-    /// `Running` is on its way through Raft.
+    /// The status `Running` is proposed.
     Activating,
     /// Its shards are being ended.
     Resetting(Error),
@@ -55,7 +54,7 @@ impl CreateOp {
         matches!(self.state, CreateState::Attaching)
     }
 
-    /// That it runs is on its way into the catalog.
+    /// Whether the status `Running` is proposed.
     pub fn is_activating(&self) -> bool {
         matches!(self.state, CreateState::Activating)
     }
@@ -84,9 +83,8 @@ impl CreateOp {
 
 /// A DROP in progress.
 pub(super) struct DropOp {
-    /// `None`: nobody waits.
+    /// `None`: no reply is expected.
     pub ticket: Option<Ticket>,
-    /// All that leaves.
     jobs: BTreeSet<JobId>,
     committed: bool,
 }
@@ -104,7 +102,7 @@ impl Coordinator {
         self.pending.push((Change::CreateRelation(new), Origin::Create(op)));
     }
 
-    /// Ends a CREATE as soon as that leaves nothing behind. `token`: its own, or the number of its job, which no token is as small as.
+    /// Cancels a CREATE at the next safe point. `token` is its token or its job id; tokens are always larger than job ids.
     pub(super) fn cancel_create(&mut self, token: u64) {
         let is_meant = |c: &CreateOp| c.token == token || c.job.is_some_and(|job| u64::from(job.0) == token);
         let Some((op, create)) = self.creates.iter_mut().find(|(_, c)| is_meant(c)) else { return };
@@ -123,7 +121,7 @@ impl Coordinator {
                     self.drop_all(None, vec![job.into()]);
                 }
             }
-            // The next step looks at `cancelled`, or there is none.
+            // Either the next step checks `cancelled`, or this is the last step.
             CreateState::Proposing
             | CreateState::Building(_)
             | CreateState::Activating
@@ -290,7 +288,7 @@ impl Coordinator {
                 let Some(job) = self.creates.get(&op).and_then(|c| c.job) else { return };
                 if let Some(domain) = self.domains.get_mut(&id) {
                     domain.jobs.remove(&job);
-                    // If it was dropped meanwhile, it is gone when its own reset is over, not with the domain's.
+                    // If it was dropped meanwhile, its own reset removes it, not the domain's.
                     domain.dropping.remove(&job);
                     if domain.dropping.is_empty() {
                         domain.dropping_since_us = None;
@@ -299,7 +297,7 @@ impl Coordinator {
                 if let Some(state) = self.jobs.get_mut(&job) {
                     state.domain = None;
                 }
-                // The build promises to leave nothing behind, but it may have been cut short by its deadline.
+                // A failed build cleans up after itself, unless its timeout interrupted it.
                 self.set_create(op, CreateState::Resetting(error));
                 self.order_reset(BuildTarget::Job(op), vec![job]);
             }
@@ -328,7 +326,7 @@ impl Coordinator {
         }
     }
 
-    /// A domain failed: creates that held it give it back. Their job, if already part of it, is dealt with when it settles.
+    /// Releases the lock on a failed domain. A new job that has already joined it is handled in `settle`.
     pub(super) fn release_locks(&mut self, id: DomainId) {
         let Some(op) = self.domains.get_mut(&id).and_then(|d| d.locked.take()) else { return };
         self.release_join(op);
@@ -367,7 +365,7 @@ impl Coordinator {
         }
         let Some(job) = create.job else { return };
         if create.cancelled && self.drops.values().any(|d| d.jobs.contains(&job)) {
-            // It is about to leave, which ends the statement.
+            // The pending drop completes the statement.
             return;
         }
         if let Some(state) = self.jobs.get_mut(&job) {
@@ -387,7 +385,7 @@ impl Coordinator {
         }
     }
 
-    /// Joins drained domains into the first of them.
+    /// Merges drained domains into the first of them.
     pub(super) fn merge(&mut self, op: OpId, ids: &BTreeSet<DomainId>) -> DomainId {
         let target = *ids.first().expect("a create that drains holds at least two domains");
         let parts: Vec<_> = ids.iter().skip(1).filter_map(|id| self.domains.remove(id)).collect();
@@ -415,11 +413,11 @@ impl Coordinator {
             domain.failures = domain.failures.max(part.failures);
             domain.outages = domain.outages.max(part.outages);
             if domain.paused != part.paused {
-                // Some sources know it, some do not: tell all again.
+                // The sources disagree: force the pause state to be sent again.
                 domain.paused = !self.paused;
             }
         }
-        // The executor hears of it with the next barrier.
+        // The executor learns of the merge with the next barrier.
         domain.merged_at = domain.last_epoch;
         domain.locked = Some(op);
         domain.hold = false;
@@ -450,7 +448,7 @@ impl Coordinator {
         self.dropped(op, Outcome::Done);
     }
 
-    /// Whether the end of a job's shards is under way.
+    /// Whether a drop of the job is in progress.
     pub(super) fn is_being_dropped(&self, job: JobId) -> bool {
         self.drops.values().any(|drop| drop.committed && drop.jobs.contains(&job))
     }
@@ -472,7 +470,7 @@ impl Coordinator {
                     domain.dropping.insert(job);
                     domain.dropping_since_us.get_or_insert(now_us);
                 }
-                // Its CREATE failed, and its shards are being ended: that is the end of it.
+                // Its CREATE failed; the reset in progress removes it.
                 None if is_resetting => {}
                 None => {
                     self.forget_dropped(job);
@@ -539,7 +537,7 @@ impl Coordinator {
         self.advance_ddl();
     }
 
-    /// After a drop: makes a domain of every component, once nothing is in flight.
+    /// After a drop: splits a domain into its connected components, once nothing is in flight.
     pub(super) fn split_if_drained(&mut self, id: DomainId) {
         let Some(domain) = self.domains.get(&id).filter(|d| d.split && d.locked.is_none() && self.stopping.is_none()) else { return };
         if !matches!(domain.phase, Phase::Running | Phase::Waiting { .. }) {
@@ -563,7 +561,7 @@ impl Coordinator {
         domain.hold = false;
         self.progress = true;
         domain.jobs = first;
-        // What is to be dropped goes with its part, or its shards would never end.
+        // Pending drops must follow their jobs, or those shards would never stop.
         let dropping = std::mem::take(&mut domain.dropping);
         let dropping_since_us = domain.dropping_since_us.take();
         let share = |jobs: &BTreeSet<JobId>| -> BTreeSet<JobId> { dropping.intersection(jobs).copied().collect() };

@@ -1,4 +1,4 @@
-//! State of one domain and of one job: plain data with small questions. Decisions are made in the sibling files.
+//! State of a domain and of a job. The sibling modules make the decisions.
 
 use super::{OpId, Ticket};
 use crate::state::{KEPT_GENERATIONS, note_end};
@@ -8,24 +8,24 @@ use eddyline_types::{DomainId, Epoch, Error, JobId, TableId};
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// Where a domain is.
+/// Lifecycle of a domain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
     /// No shards; build at the given time.
     Waiting { until_us: u64 },
     /// The executor builds.
     Building,
-    /// All shards stand; the first barrier is to go out.
+    /// All shards are built; the first barrier is due.
     Built,
-    /// The first barrier is out.
+    /// The first barrier is in flight.
     Starting,
     /// Barriers flow.
     Running,
-    /// It failed; builds that are still on their way have to end before the reset.
+    /// It failed; outstanding builds must finish before the reset.
     Failing,
     /// The executor ends the shards.
     Resetting,
-    /// No shards; a commit on its way decides where to start again.
+    /// No shards; a commit in flight determines the restart epoch.
     Settling,
 }
 
@@ -41,12 +41,12 @@ pub(super) struct Collecting {
     pub attaches: Option<OpId>,
     /// Jobs that leave with this barrier.
     pub drops: BTreeSet<JobId>,
-    /// Somebody waits for the commit.
+    /// A request waits for the commit.
     pub urgent: bool,
     pub tickets: Vec<Ticket>,
 }
 
-/// A collected checkpoint on its way to the commit.
+/// A checkpoint that is collected but not committed.
 #[derive(Clone, Debug)]
 pub(super) struct Checkpoint {
     pub epoch: Epoch,
@@ -60,12 +60,12 @@ pub(super) struct Checkpoint {
     pub tickets: Vec<Ticket>,
 }
 
-/// One domain.
+/// Jobs that share barriers, checkpoints and rollbacks.
 #[derive(Debug)]
 pub(super) struct Domain {
     pub jobs: BTreeSet<JobId>,
     pub phase: Phase,
-    /// Number that injects carry.
+    /// The build attempt that injected barriers carry.
     pub attempt: u64,
     /// Numbers of all builds whose shards may live in this domain (several after merges).
     pub attempts: BTreeSet<u64>,
@@ -78,11 +78,11 @@ pub(super) struct Domain {
     pub merged_at: Epoch,
     pub collecting: Option<Collecting>,
     pub checkpoints: VecDeque<Checkpoint>,
-    /// A create that merges domains or attaches.
+    /// The operation that holds the domain's lock.
     pub locked: Option<OpId>,
-    /// No barrier but what drains.
+    /// Barriers are held so that the domain drains.
     pub hold: bool,
-    /// While it is held: one more checkpoint.
+    /// Allows one more checkpoint while held.
     pub last_checkpoint: bool,
     /// A commit gate holds back its checkpoints and its collected frontier.
     pub is_gated: bool,
@@ -97,25 +97,25 @@ pub(super) struct Domain {
     pub dirty: bool,
     /// Barriers in a row without rows.
     pub idle_rounds: u8,
-    /// Somebody waits to see rows.
+    /// A request waits for rows to become visible.
     pub eager: bool,
-    /// Until then statements are expected to wait for each other.
+    /// Row contention is expected until this time.
     pub contended_until_us: u64,
     /// A checkpoint is wanted as soon as possible.
     pub requested: bool,
     pub request_tickets: Vec<Ticket>,
-    /// Barriers since a job was attached that still creates.
+    /// Barriers since a job that is still being created was attached.
     pub creating_rounds: u32,
     pub last_barrier_us: u64,
     pub last_checkpoint_us: u64,
-    /// What the sources were last told.
+    /// The pause state last sent to the sources.
     pub paused: bool,
     pub failures: u32,
-    /// Failures that were no job's fault, since the last commit: what it needs was away.
+    /// Failures since the last commit that an unavailable dependency caused.
     pub outages: u32,
-    /// Why a checkpoint that all shards have passed cannot be written; sources stand still meanwhile.
+    /// Why a collected checkpoint cannot be uploaded; sources are paused meanwhile.
     pub stalled: Option<Error>,
-    /// When the last such stall ended: nobody had a chance to upload before.
+    /// When the last stall ended; upload timeouts count from here.
     pub healed_us: u64,
     /// The job blamed for the last failure, and the error.
     pub last_error: Option<(Option<JobId>, Error)>,
@@ -167,12 +167,12 @@ impl Domain {
         self.phase == Phase::Running
     }
 
-    /// Rows flow, or may.
+    /// Whether the domain may have input.
     pub fn active(&self) -> bool {
         self.idle_rounds < IDLE_ROUNDS
     }
 
-    /// It runs, nothing is on its way, and nobody wants anything of it.
+    /// Running, with nothing in flight or requested.
     pub fn is_resting(&self) -> bool {
         let is_asked = self.requested || self.eager || self.hold || self.split || self.locked.is_some() || !self.dropping.is_empty();
         self.is_running() && self.drained() && !self.active() && !self.dirty && !is_asked
@@ -188,7 +188,7 @@ impl Domain {
         !self.checkpoints.is_empty() || self.collecting.as_ref().is_some_and(|c| c.kind == BarrierKind::Checkpoint)
     }
 
-    /// Since when an upload is waited for, unless it is known why it does not end.
+    /// Start of the wait for an upload; `None` while stalled.
     pub fn upload_since_us(&self) -> Option<u64> {
         let next = self.checkpoints.iter().find(|c| c.delta.is_none() && !c.proposed);
         next.filter(|_| self.stalled.is_none()).map(|c| c.injected_us.max(self.healed_us))
@@ -220,13 +220,12 @@ impl Domain {
     }
 }
 
-/// One job.
 #[derive(Debug)]
 pub(super) struct JobState {
     pub job: Arc<Job>,
     pub upstream: BTreeSet<JobId>,
     pub tables: Arc<[TableId]>,
-    /// Where its state is durable.
+    /// Its last durable epoch.
     pub committed: Epoch,
     /// `None`: quarantined, or not placed yet.
     pub domain: Option<DomainId>,
@@ -236,9 +235,9 @@ pub(super) struct JobState {
     /// The epoch at which its backfills were complete.
     pub backfilled: Option<Epoch>,
     pub frontier: Frontier,
-    /// What the last rollback was for.
+    /// The cause of the last rollback.
     pub rolled_back_by: Option<Error>,
-    /// The generation that its shards are of. After a rollback it lags behind the frontier's until it is known what was committed.
+    /// The generation of its shards. After a rollback it lags behind the frontier's until the commit in flight is resolved.
     pub generation: u64,
     /// The last committed epoch of each generation, as in [`crate::state::MetaState::generations`].
     pub ends: Vec<(u64, Epoch)>,
@@ -246,18 +245,17 @@ pub(super) struct JobState {
     pub proposed: Option<(u64, Epoch)>,
 }
 
-/// What became of an epoch that a job was given.
+/// The commit status of a job's epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fate {
-    /// It is on its way.
+    /// Not yet proposed.
     Open,
     /// Its commit is in flight.
     Proposed,
     /// It is committed.
     Durable,
-    /// It was rolled back.
     Lost,
-    /// It was so long ago that nobody knows.
+    /// Its generation is no longer retained.
     Forgotten,
 }
 
@@ -289,7 +287,7 @@ impl JobState {
         self.proposed.take_if(|(_, newest)| *newest <= epoch);
     }
 
-    /// What became of an epoch. An epoch of an earlier generation counts only if that generation committed it itself: a later one may have passed it without its rows.
+    /// An epoch of an earlier generation is durable only if that generation committed it: a later one may have passed it without its rows.
     pub fn fate(&self, generation: u64, epoch: Epoch) -> Fate {
         let end = self.ends.iter().find(|(of, _)| *of == generation).map(|(_, end)| *end);
         match end {

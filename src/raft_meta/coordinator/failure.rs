@@ -1,7 +1,7 @@
 //! Failures: reset, rebuild from the last committed epoch with back-off, quarantine.
 //!
 //! Order of a rollback: frontiers step back at once (generation + 1), outstanding builds end, the executor resets the shards, a commit
-//! that is on its way is awaited, and only then is it decided what was lost and where to start again.
+//! in flight is awaited, and only then are the lost epochs and the restart epoch determined.
 
 use super::commit::Origin;
 use super::domain::{Domain, Phase};
@@ -14,12 +14,12 @@ use eddyline_protocol::control::BuildJob;
 use eddyline_types::{DomainId, Epoch, Error, ErrorKind, JobId, Result};
 use std::collections::BTreeSet;
 
-/// A drop that has not reached its shards after so long ends them by a reset.
+/// A drop that has not reached its shards within this time stops them by a reset.
 const DROP_TIMEOUT_US: u64 = 10_000_000;
 /// First wait before a rebuild; four times longer each time, up to ten seconds.
 const BACKOFF_MS: u64 = 100;
 const MAX_BACKOFF_MS: u64 = 10_000;
-/// First wait after the failure of a certain job; twice longer each time.
+/// Initial backoff when a specific job is at fault; doubles each time.
 const OWN_BACKOFF_MS: u64 = 10;
 
 impl Coordinator {
@@ -30,7 +30,7 @@ impl Coordinator {
         }
     }
 
-    /// A failure that counts towards quarantine, unless a job that is being created is to blame, or nobody: what was needed is away.
+    /// Rolls a domain back. Counts towards quarantine unless the cause is an outage or a job that is being created.
     pub(super) fn fail_domain(&mut self, id: DomainId, job: Option<JobId>, error: Error) {
         let creating = job.and_then(|j| self.jobs.get(&j)).is_some_and(|s| s.creating.is_some());
         let away = error.kind() == ErrorKind::Unavailable;
@@ -138,7 +138,7 @@ impl Coordinator {
         }
     }
 
-    /// Decides what a failed domain becomes, once nothing of it is on its way.
+    /// Decides between rebuild and quarantine once a failed domain has nothing in flight.
     fn settle(&mut self, id: DomainId) {
         if self.domains.get(&id).is_none_or(|d| !d.checkpoints.is_empty()) {
             return;
@@ -157,7 +157,7 @@ impl Coordinator {
         }
         let (culprit, error) = domain.last_error.clone().unwrap_or_else(|| (None, Error::internal("unknown failure")));
         for job in domain.jobs.clone() {
-            // Once `Running` is on its way others may read it: it is an ordinary job that failed.
+            // Once `Running` is proposed, others may read the job, so it is treated as an ordinary failed job.
             let creating = self.jobs.get(&job).and_then(|s| s.creating);
             if let Some(op) = creating.filter(|op| !self.creates.get(op).is_some_and(|c| c.is_activating())) {
                 domain.jobs.remove(&job);
@@ -182,12 +182,12 @@ impl Coordinator {
 
     fn wait_for_rebuild(&mut self, id: DomainId, old: &Domain) {
         let tries = old.failures + old.outages;
-        // A job that fails by itself fails again: the others of its domain are not to wait long until it is cut off.
+        // A job's own failure will recur: retry quickly, so that it is quarantined and the rest of the domain resumes soon.
         let is_own_fault = old.last_error.as_ref().is_some_and(|(job, e)| job.is_some() && e.kind() != ErrorKind::Unavailable);
         let growth = if is_own_fault { 1 } else { 2 };
         let first_ms = if is_own_fault { OWN_BACKOFF_MS } else { BACKOFF_MS };
         let backoff_ms = (first_ms << (growth * tries.saturating_sub(1).min(8))).min(MAX_BACKOFF_MS);
-        // Nothing failed: it was altered, or moves.
+        // No backoff for ALTER TABLE or rebalancing.
         let wait_ms = if old.last_error.is_none() { 0 } else { backoff_ms };
         let parts = placement::components(&old.jobs, |j| self.upstream(j));
         for (n, jobs) in parts.into_iter().enumerate() {
@@ -203,7 +203,7 @@ impl Coordinator {
         }
     }
 
-    /// The first part of a rebuilt domain keeps the number that people know.
+    /// The first component of a rebuilt domain keeps its user-visible id.
     fn rename_domain(&mut self, from: DomainId, to: DomainId) {
         if let Some(domain) = self.domains.remove(&from) {
             for job in &domain.jobs {

@@ -1,7 +1,7 @@
-//! Compute nodes: which there are, what runs where, and what a barrier, a build or a reset still waits for on each.
+//! Compute nodes: liveness, shard placement, and outstanding barriers, builds and resets.
 //!
-//! The rest of the coordinator speaks of domains and jobs; here that becomes one message for each node, and the answers of all nodes become one again.
-//! Invariant: an answer counts once, from a node that was asked, for the attempt that it was asked for.
+//! Fans out requests for domains and jobs to nodes, and merges the nodes' responses.
+//! Invariant: a response counts once, and only from a node and attempt that were addressed.
 
 use super::{BuildTarget, Coordinator, Effect, Event};
 use crate::placement;
@@ -27,7 +27,7 @@ struct Round {
     drops: Vec<JobId>,
 }
 
-/// An order that some nodes have not answered.
+/// A build or reset that some nodes have not acknowledged.
 #[derive(Default)]
 struct Order {
     missing: BTreeSet<NodeId>,
@@ -35,13 +35,13 @@ struct Order {
     error: Option<Error>,
 }
 
-/// See the module's documentation.
+/// The live compute nodes and their outstanding work.
 #[derive(Default)]
 pub(super) struct Fleet {
     nodes: BTreeSet<NodeId>,
-    /// Those that are to have no shards.
+    /// Nodes marked for draining.
     drained: BTreeSet<NodeId>,
-    /// Nodes of the leader before this one: it is better to wait for them a moment than to place everything on the first that comes.
+    /// Nodes of the previous leader. Waiting briefly for them avoids placing everything on the first to connect.
     expected: BTreeSet<NodeId>,
     expected_until_us: u64,
     places: Places,
@@ -53,12 +53,12 @@ pub(super) struct Fleet {
 }
 
 impl Fleet {
-    /// No node yet; those that are expected get some time to come.
+    /// Starts without nodes, and waits for `expected` until the deadline.
     pub fn new(expected: BTreeSet<NodeId>, expected_until_us: u64) -> Self {
         Fleet { expected, expected_until_us, ..Fleet::default() }
     }
 
-    /// When shards may be placed; `None`: not before a node comes.
+    /// When shards may be placed; `None`: not until a node connects.
     pub fn ready_at_us(&self) -> Option<u64> {
         let is_complete = self.expected.is_subset(&self.nodes);
         (!self.nodes.is_empty()).then_some(if is_complete { 0 } else { self.expected_until_us })
@@ -74,13 +74,13 @@ impl Fleet {
         &self.places
     }
 
-    /// Nodes for new shards: all, if all are to have none.
+    /// Nodes eligible for new shards; all nodes if all are drained.
     pub fn usable(&self) -> BTreeSet<NodeId> {
         let usable: BTreeSet<NodeId> = self.nodes.difference(&self.drained).copied().collect();
         if usable.is_empty() { self.nodes.clone() } else { usable }
     }
 
-    /// Says which nodes are to have no shards; gives whether they are others than before.
+    /// Returns whether the set changed.
     pub fn set_drained(&mut self, drained: BTreeSet<NodeId>) -> bool {
         let changes = self.drained != drained;
         self.drained = drained;
@@ -106,12 +106,12 @@ impl Fleet {
         jobs.iter().copied().filter(|job| self.hosts.get(job).is_some_and(|hosts| hosts.contains(&node))).collect()
     }
 
-    /// Barriers of a domain that failed are not waited for any more.
+    /// Discards the in-flight barriers of a failed domain.
     pub fn give_up(&mut self, domain: DomainId) {
         self.rounds.retain(|_, round| round.domain != domain);
     }
 
-    /// The answer of a node to an order; gives the answer of all, once.
+    /// Records a node's response; returns the request when the last node has responded.
     fn answered(orders: &mut BTreeMap<BuildTarget, Order>, node: NodeId, target: BuildTarget, result: Result<()>) -> Option<Order> {
         let order = orders.get_mut(&target)?;
         if order.missing.remove(&node)
@@ -201,7 +201,7 @@ impl Coordinator {
         self.fleet.rounds.insert(barrier.epoch, round);
     }
 
-    /// Tells shards that nobody wants their results any more.
+    /// Tells the jobs' shards to discard their work and only forward barriers.
     pub(super) fn forsake(&mut self, jobs: &[JobId]) {
         for node in self.fleet.hosts_of(jobs) {
             self.effects.push(Effect::Forsake { node, jobs: self.fleet.here(node, jobs) });
@@ -281,7 +281,7 @@ impl Coordinator {
         }
     }
 
-    /// All nodes have done all for a barrier.
+    /// Completes a barrier that all nodes have finished.
     fn end_round(&mut self, epoch: Epoch) {
         let Some(round) = self.fleet.rounds.remove(&epoch) else { return };
         if round.is_checkpoint {
@@ -289,7 +289,7 @@ impl Coordinator {
         }
     }
 
-    /// A compute node is there, without any shard.
+    /// A compute node has connected; it has no shards.
     pub(super) fn node_up(&mut self, node: NodeId) {
         if self.fleet.nodes.contains(&node) {
             self.node_down(node, &Error::unavailable(format!("compute node {node} started again")));
@@ -301,7 +301,7 @@ impl Coordinator {
         self.progress = true;
     }
 
-    /// A compute node is gone, and with it its shards.
+    /// A compute node and its shards are lost.
     pub(super) fn node_down(&mut self, node: NodeId, error: &Error) {
         if !self.fleet.nodes.remove(&node) {
             return;

@@ -15,31 +15,31 @@ use std::collections::BTreeSet;
 
 /// A commit in progress.
 pub(super) struct GateOp {
-    /// Who waits for the gate to open, or for the commit.
+    /// The request that waits for the gate to open, or for the commit.
     pub ticket: Option<Ticket>,
     token: u64,
     jobs: BTreeSet<JobId>,
-    /// The changes give jobs other plans.
+    /// The changes replace job plans.
     restarts: bool,
     state: GateState,
     deadline_us: u64,
 }
 
 enum GateState {
-    /// For the domain.
+    /// Waiting to lock the domain.
     Waiting,
-    /// For earlier checkpoints.
+    /// Waiting for earlier checkpoints.
     Draining(DomainId),
     /// The session writes.
     Open(DomainId),
-    /// For the checkpoint.
+    /// Waiting for the checkpoint.
     Closed(DomainId, Vec<CatalogChange>),
     /// In the Raft command in flight.
     Proposed(DomainId),
 }
 
 impl GateState {
-    /// The domain, while the commit can still be given up.
+    /// The domain, while the commit can still be aborted.
     fn held(&self) -> Option<DomainId> {
         match self {
             GateState::Draining(id) | GateState::Open(id) | GateState::Closed(id, _) => Some(*id),
@@ -59,7 +59,7 @@ impl Coordinator {
         self.next_op += 1;
     }
 
-    /// `changes`: `None` gives the commit up.
+    /// `changes` of `None` aborts the commit.
     pub(super) fn close_gate(&mut self, ticket: Ticket, token: u64, changes: Option<Vec<CatalogChange>>) {
         let found = self.gates.iter_mut().find(|(_, gate)| gate.token == token);
         match (found, changes) {

@@ -1,7 +1,7 @@
-//! Transactions over several tables: the tables' jobs share a domain for a while, so that one barrier, one commit and one frontier are for all of them.
+//! Multi-table transactions: the tables' jobs are colocated in one domain, so that they share barriers, commits and a frontier.
 //!
-//! The domains are drained and merged as for a job that reads them; the first barrier of the merged domain answers the statement. A bond keeps it together until
-//! no such transaction came for [`BOND_US`]; a failure takes it apart at once, since a rebuild starts from what is committed, and that was committed as one.
+//! The domains are drained and merged as for CREATE; the merged domain's first barrier completes the request. A lease prevents a split
+//! until [`BOND_US`] after the last such transaction. A failure splits the domain at once: the rebuild starts from an atomic commit.
 
 use super::recovery::quarantined;
 use super::{Coordinator, OpId, Reply, Ticket, shutting_down};
@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 /// How long tables stay together after the last transaction over them.
 const BOND_US: u64 = 60_000_000;
 
-/// Jobs that are not to be split.
+/// Keeps jobs in one domain until it expires.
 pub(super) struct Bond {
     jobs: BTreeSet<JobId>,
     until_us: u64,
@@ -26,16 +26,15 @@ pub(super) struct JoinOp {
 }
 
 enum JoinState {
-    /// For the domains to be free.
+    /// Waiting to lock the domains.
     Waiting,
-    /// They are held back until nothing is in flight.
+    /// Barriers are held until nothing is in flight.
     Draining(BTreeSet<DomainId>),
-    /// They are one; a barrier after this epoch tells the executor.
+    /// The first barrier after this epoch announces the merge to the executor.
     Merged(Epoch),
 }
 
 impl JoinOp {
-    /// Who waits.
     pub fn ticket(&self) -> Ticket {
         self.ticket
     }
@@ -57,7 +56,7 @@ impl Coordinator {
         self.joins.insert(op, JoinOp { ticket, jobs, state: JoinState::Waiting, deadline_us });
     }
 
-    /// When a join gives up, or a bond ends.
+    /// The next request timeout or lease expiry.
     pub(super) fn join_deadline_us(&self) -> Option<u64> {
         self.joins.values().map(|j| j.deadline_us).chain(self.bonds.iter().map(|b| b.until_us)).min()
     }
@@ -88,7 +87,7 @@ impl Coordinator {
         self.reply(join.ticket, result.map(|()| Reply::Done));
     }
 
-    /// The answer, once there is one.
+    /// Returns the result once the operation has finished.
     fn advance_join(&mut self, op: OpId) -> Option<Result<()>> {
         let join = self.joins.get(&op)?;
         if self.stopping.is_some() {
@@ -143,7 +142,7 @@ impl Coordinator {
         }
     }
 
-    /// The jobs are in one domain. The executor knows it from the first barrier after the merge, which should come soon.
+    /// Requests the barrier from which the executor learns of the merge.
     fn show_merged(&mut self, op: OpId, id: DomainId) {
         let Some(domain) = self.domains.get_mut(&id) else { return };
         let merged_at = domain.merged_at;
@@ -171,7 +170,7 @@ impl Coordinator {
         Ok(domains)
     }
 
-    /// A domain failed: a join that held it starts again.
+    /// Restarts an operation whose locked domain has failed.
     pub(super) fn release_join(&mut self, op: OpId) {
         let Some(JoinState::Draining(domains)) = self.joins.get(&op).map(|j| &j.state) else { return };
         for other in domains.clone() {
@@ -180,7 +179,7 @@ impl Coordinator {
         self.set_join(op, JoinState::Waiting);
     }
 
-    /// What a job is not to be split from: what it reads, and the tables of recent transactions.
+    /// Jobs that must share this job's domain: its upstreams, and the tables of recent transactions.
     pub(super) fn neighbours(&self, job: JobId) -> BTreeSet<JobId> {
         let mut all = self.upstream(job);
         all.extend(self.bonds.iter().filter(|b| b.jobs.contains(&job)).flat_map(|b| &b.jobs));

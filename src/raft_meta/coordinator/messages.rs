@@ -1,6 +1,6 @@
-//! What goes into the coordinator and what comes out: clocks, settings, events, effects.
+//! Inputs and outputs of the coordinator: clocks, settings, events and effects.
 //!
-//! Plain data. The driver turns every effect that says so into one event again.
+//! Plain data. The driver performs each effect and feeds its result, if any, back as one event.
 
 use crate::command::{Change, NewRelation, Outcome};
 use crate::state::MetaState;
@@ -13,9 +13,9 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Names a statement that waits for an answer.
+/// Identifies a request that awaits a reply.
 pub type Ticket = u64;
-/// Names a create or drop in progress.
+/// Identifies a multi-step operation, such as CREATE or DROP.
 pub type OpId = u64;
 
 /// The two clocks, read by the driver.
@@ -27,7 +27,7 @@ pub struct Now {
     pub unix_ms: u64,
 }
 
-/// Intervals and bounds, resolved.
+/// Intervals and limits of the coordinator.
 #[derive(Clone, Debug)]
 pub struct CoordinatorConfig {
     /// Between plain barriers of a domain with work.
@@ -40,7 +40,7 @@ pub struct CoordinatorConfig {
     pub barrier_timeout_ms: u64,
     /// How long a DDL statement waits for its domains before it gives up (the backfill itself is not bounded).
     pub ddl_timeout_ms: u64,
-    /// Failures in a row after which the culprit and what reads it are cut off.
+    /// Consecutive failures after which a job and its downstream jobs are quarantined.
     pub max_failures: u32,
     /// How long a commit waits for other domains' checkpoints of the same moment.
     pub commit_linger_ms: u64,
@@ -63,156 +63,129 @@ impl Default for CoordinatorConfig {
     }
 }
 
-/// What happened.
+/// An input of the coordinator. An event with a `ticket` gets a reply under that ticket.
 #[derive(Debug)]
 pub enum Event {
     /// Time passed.
     Tick,
-    /// A compute node came. It has no shards.
+    /// A compute node connected. It has no shards.
     NodeUp {
-        /// Which.
         node: NodeId,
     },
-    /// A compute node is gone, and what it had.
+    /// A compute node and its shards are lost.
     NodeDown {
-        /// Which.
         node: NodeId,
-        /// Why it is taken for gone.
         error: Error,
     },
     /// From a node's executor.
     Executor {
-        /// Which node.
         node: NodeId,
-        /// What it says.
         event: ExecutorEvent,
     },
     /// A build ended on a node.
     BuildDone {
-        /// Which node.
         node: NodeId,
         /// Echo of the effect.
         target: BuildTarget,
-        /// What it said.
         result: Result<()>,
     },
     /// A reset ended on a node.
     ResetDone {
-        /// Which node.
         node: NodeId,
         /// Echo of the effect.
         target: BuildTarget,
     },
-    /// The Raft command was applied; `Err`: it is not known whether, meta must stop.
+    /// The Raft command was applied. On `Err` the outcome is unknown and meta must stop.
     Proposed {
         /// One per change.
         result: Result<Vec<Outcome>>,
-        /// What is replicated after it.
+        /// The state after the command.
         state: Arc<MetaState>,
     },
     /// CREATE.
     Create {
-        /// Who waits.
         ticket: Ticket,
-        /// Names it to [`Event::CancelCreate`].
+        /// Identifies it for [`Event::CancelCreate`].
         token: u64,
-        /// What.
         new: Box<NewRelation>,
     },
-    /// Who asked for a CREATE does not want it any more; it ends with an error unless it is all but done.
+    /// Cancels a CREATE, which fails unless it is about to complete.
     CancelCreate {
-        /// Which.
         token: u64,
     },
     /// DROP.
     Drop {
-        /// Who waits.
         ticket: Ticket,
-        /// What; a cascade is listed in full.
+        /// A cascade is listed in full.
         ids: Vec<ObjectId>,
     },
     /// A change of the catalog that needs no shard.
     Catalog {
-        /// Who waits.
         ticket: Ticket,
-        /// What.
         change: Box<CatalogChange>,
     },
     /// A compaction is to be committed.
     Compact {
-        /// Who waits.
         ticket: Ticket,
         /// The lease under which it was made; 0: there is no other compactor.
         lease: u64,
         /// Inputs and outputs.
         delta: VersionDelta,
     },
-    /// A node wants to be the one that compacts, or to stay it.
+    /// Acquires or renews the compactor lease.
     LeaseCompactor {
-        /// Who waits.
         ticket: Ticket,
-        /// Which node.
         node: NodeId,
         /// The lease that it has; 0: none.
         lease: u64,
     },
     /// Garbage collection asks to close the writers that are not in flight.
     AdvanceFence {
-        /// Who waits.
         ticket: Ticket,
         /// Compactions of versions below this id are closed.
         compactions_below: u64,
     },
-    /// Answer when all that was decided before is applied.
+    /// Reply when all earlier changes are applied.
     Confirm {
-        /// Who waits.
         ticket: Ticket,
     },
     /// Start a checkpoint of the job's domain as soon as possible.
     RequestCheckpoint {
-        /// The job.
         job: JobId,
     },
     /// Answer when the epoch is durable in the job's domain, or lost.
     WaitCommitted {
-        /// Who waits.
         ticket: Ticket,
         /// The job that the epoch was handed out for.
         job: JobId,
         /// Its generation then.
         generation: u64,
-        /// The epoch.
         epoch: Epoch,
     },
     /// FLUSH: a checkpoint of every running domain.
     Flush {
-        /// Who waits.
         ticket: Ticket,
     },
-    /// RECOVER: quarantined jobs run again, as far as they have missed nothing. Answered when that is decided.
+    /// RECOVER: resumes quarantined jobs that have missed no input. Replies when that is committed.
     Recover {
-        /// Who waits.
         ticket: Ticket,
     },
-    /// A barrier as soon as possible: somebody waits to see rows of the job.
+    /// Inject a barrier as soon as possible, to make the job's rows visible.
     Hasten {
-        /// Which.
         job: JobId,
     },
     /// A transaction with catalog changes is about to write its rows. Answered by [`Reply::Generations`].
     OpenGate {
-        /// Who waits.
         ticket: Ticket,
         /// Names the gate.
         token: u64,
         /// Jobs of one domain.
         jobs: BTreeSet<JobId>,
-        /// The changes give some of them other plans.
+        /// The changes replace some of their plans.
         restarts: bool,
     },
-    /// It has written them.
+    /// The transaction has written its rows.
     CloseGate {
-        /// Who waits for the commit.
         ticket: Ticket,
         /// Names the gate.
         token: u64,
@@ -221,44 +194,33 @@ pub enum Event {
     },
     /// Bring jobs into one domain: a transaction writes the tables of all of them.
     Join {
-        /// Who waits.
         ticket: Ticket,
-        /// Whose tables.
         jobs: BTreeSet<JobId>,
     },
-    /// A node does not belong to the cluster any more.
+    /// Removes a node from the cluster.
     Remove {
-        /// Who waits.
         ticket: Ticket,
-        /// The node.
         node: NodeId,
     },
-    /// Answered when a node that is to have no shards has none.
+    /// Reply when a draining node has no shards left.
     Vacate {
-        /// Who waits.
         ticket: Ticket,
-        /// The node.
         node: NodeId,
     },
-    /// A process wants to be a node of the cluster, or says what it is now.
+    /// Adds a node or updates its description.
     Register {
-        /// Who waits.
         ticket: Ticket,
-        /// The number that it was given before.
+        /// Its id, if it has registered before.
         node: Option<NodeId>,
-        /// What it is.
         info: Box<NodeInfo>,
     },
     /// Pause or resume all sources.
     Pause {
-        /// Who waits.
         ticket: Ticket,
-        /// True: pause.
         paused: bool,
     },
     /// A last checkpoint of all domains, then the end of all shards.
     Shutdown {
-        /// Who waits.
         ticket: Ticket,
     },
 }
@@ -270,75 +232,62 @@ pub enum BuildTarget {
     Domain(DomainId, u64),
     /// One job that joins a running domain.
     Job(OpId),
-    /// The end of everything.
+    /// All shards, at shutdown.
     Shutdown,
 }
 
-/// What is to be done.
+/// An action for the driver to perform.
 #[derive(Debug)]
 pub enum Effect {
     /// Register the jobs' tables with the store and build their shards. Answered by `BuildDone`.
     Build {
-        /// Where.
         node: NodeId,
         /// To be echoed.
         target: BuildTarget,
-        /// What to build.
         build: Build,
     },
     /// Send a barrier.
     Inject {
-        /// Where.
         node: NodeId,
         /// Number of the domain's build.
         attempt: u64,
-        /// Into which jobs.
         jobs: Arc<[JobId]>,
-        /// What.
         barrier: Barrier,
     },
     /// Tell shards that their jobs were dropped. Not answered.
     Forsake {
-        /// Where.
         node: NodeId,
-        /// Whose.
         jobs: Vec<JobId>,
     },
     /// End shards. Answered by `ResetDone`.
     Reset {
-        /// Where.
         node: NodeId,
         /// To be echoed.
         target: BuildTarget,
-        /// Whose shards.
         jobs: Vec<JobId>,
     },
     /// Write a command to Raft, install the version that results, answer by `Proposed`.
     Propose {
-        /// What to write.
         changes: Vec<Change>,
     },
-    /// Tell readers how far they may look.
+    /// Publish the frontiers to readers.
     Publish(Arc<Frontiers>),
     /// Answer a statement.
     Reply {
-        /// Which.
         ticket: Ticket,
-        /// With what.
         result: Result<Reply>,
     },
-    /// A figure for the metrics.
+    /// Record a metric.
     Observe(Observation),
 }
 
-/// Answers to statements.
+/// A successful reply to a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
-    /// It is done.
     Done,
     /// Number of the new relation.
     Created(ObjectId),
-    /// Whether the compaction won.
+    /// Whether the compaction was committed.
     Compacted(bool),
     /// Number of the node.
     Registered(NodeId),
@@ -348,22 +297,20 @@ pub enum Reply {
     Generations(Vec<(JobId, u64)>),
 }
 
-/// Figures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Observation {
-    /// Injected to committed. (Injected to collected is the executor's figure.)
+    /// Time from injection to commit. The executor measures injection to collection.
     Checkpoint {
-        /// Microseconds.
         micros: u64,
     },
     /// A domain was rolled back.
     Rollback,
-    /// Jobs were cut off.
+    /// Jobs were quarantined.
     Quarantine,
 }
 
 impl Event {
-    /// Who waits for an answer.
+    /// The ticket of an event that expects a reply.
     pub(super) fn ticket(&self) -> Option<Ticket> {
         match self {
             Event::Create { ticket, .. }

@@ -1,4 +1,4 @@
-//! The barrier coordinator: decides, for all domains, when which barrier goes out, what is committed, who is told.
+//! The barrier coordinator: schedules barriers, commits and replies for all domains.
 //!
 //! A pure core: `step(event, now)` changes the state and returns effects; no I/O, no clock, no await. The driver performs
 //! effects and turns their results into events again.
@@ -9,9 +9,10 @@
 //! - the committed frontier never goes back; the collected one only together with a higher generation;
 //! - a statement is answered after its effect is durable, or with an error.
 //!
-//! Reading order: `messages` (events, effects), this file (dispatch), `fleet` (compute nodes), `domain` (state of one domain), `barriers` (inject, collect, upload),
-//! `failure` (reset, rebuild, quarantine), `detach` (quarantine without a rollback), `recovery` (RECOVER), `ddl` (create, drop, merge, split), `alter` (ALTER TABLE), `join` (transactions over several tables), `gate` (transactions with DDL), `commit` (the
-//! Raft command), `compactor` (who merges files), `waiters`.
+//! Reading order: `messages` (events, effects), this file (dispatch), `compute_nodes`, `domain` (state of one domain), `barriers`
+//! (inject, collect, upload), `failure` (reset, rebuild, quarantine), `detach` (quarantine without a rollback), `recovery` (RECOVER),
+//! `ddl` (CREATE, DROP), `merge_split`, `alter` (ALTER TABLE), `rebalance`, `colocation` (multi-table transactions), `gate`
+//! (transactions with DDL), `commit` (the Raft command), `compactor` (its lease), `waiters`.
 
 mod alter;
 mod barriers;
@@ -56,10 +57,10 @@ pub use messages::{BuildTarget, CoordinatorConfig, Effect, Event, Now, Observati
 const HISTORY: usize = 1000;
 /// How long a new leader waits for compute nodes that were there before.
 const NODES_WAIT_US: u64 = 1_500_000;
-/// Numbers of builds, generations and leases have the coordinator's own number above so many bits: those of different coordinators never meet.
+/// Build, generation and lease numbers carry the coordinator's number above this bit, so they are unique across coordinators.
 const LEAD_SHIFT: u32 = 32;
 
-/// The coordinator's state. See the module's documentation.
+/// The leader's in-memory state of all domains, jobs and pending requests.
 pub struct Coordinator {
     config: CoordinatorConfig,
     term: u64,
@@ -81,12 +82,12 @@ pub struct Coordinator {
     joins: BTreeMap<OpId, JoinOp>,
     alters: BTreeMap<OpId, AlterOp>,
     gates: BTreeMap<OpId, GateOp>,
-    /// When to look whether shards had better be elsewhere.
+    /// When to check next for rebalancing.
     balance_at_us: Option<u64>,
     vacating: Vec<moves::Vacating>,
     bonds: Vec<Bond>,
     compactor: Option<compactor::Lease>,
-    /// What waits for the next Raft command.
+    /// Changes for the next Raft command.
     pending: Vec<(Change, commit::Origin)>,
     in_flight: Option<Batch>,
     linger_until_us: Option<u64>,
@@ -97,21 +98,20 @@ pub struct Coordinator {
     stopping: Option<Stopping>,
     halted: Option<Error>,
     frontiers_changed: bool,
-    /// Something was done in this turn that may let more be done.
+    /// This pass of `advance` made progress, so another is needed.
     progress: bool,
     history: VecDeque<BarrierRecord>,
     effects: Vec<Effect>,
-    /// Events that need no one else to happen.
+    /// Events that the coordinator has queued for itself.
     echoes: Vec<Event>,
 }
 
 /// Progress of a shutdown.
 enum Stopping {
-    /// Last checkpoints are on their way.
+    /// The final checkpoints are in flight.
     Draining(Ticket),
-    /// Shards end.
+    /// Shards are stopping.
     Resetting(Ticket),
-    /// Over.
     Stopped,
 }
 
@@ -190,7 +190,7 @@ impl Coordinator {
         }
     }
 
-    /// Takes an event, returns what is to be done now.
+    /// Handles an event and returns the effects to perform.
     pub fn step(&mut self, event: Event, now: Now) -> Vec<Effect> {
         self.now = now;
         self.dispatch(event);
@@ -259,7 +259,7 @@ impl Coordinator {
         }
     }
 
-    /// Does all that has become possible or due. What one part does may let another go on, and no event need come to tell it.
+    /// Advances all operations to a fixed point: one may unblock another without any further event.
     fn advance(&mut self) {
         loop {
             self.progress = false;
@@ -312,7 +312,7 @@ impl Coordinator {
     fn start_shutdown(&mut self, ticket: Ticket) {
         for domain in self.domains.values_mut().filter(|d| d.is_running()) {
             domain.requested |= domain.dirty || domain.active();
-            // Creates get no further: what they hold must not keep the last checkpoint back.
+            // Pending creates are abandoned, so their holds must not block the final checkpoint.
             domain.hold = false;
         }
         self.stopping = Some(Stopping::Draining(ticket));
@@ -357,7 +357,7 @@ impl Coordinator {
         Frontiers { jobs: self.jobs.iter().map(|(id, j)| (*id, j.frontier)).collect() }
     }
 
-    /// How long rows of jobs have waited to be seen, in seconds; without those that wait for none.
+    /// How long each job's rows have waited to become visible; omits jobs without pending rows.
     pub fn behind(&self, now_ms: u64) -> impl Iterator<Item = (JobId, f64)> {
         self.jobs.iter().filter(|(_, j)| j.creating.is_none()).filter_map(move |(id, job)| {
             let domain = job.domain.and_then(|d| self.domains.get(&d));
@@ -367,12 +367,12 @@ impl Coordinator {
         })
     }
 
-    /// Whether every job that is to run runs.
+    /// Whether every job that should run is running.
     pub fn is_ready(&self) -> bool {
         self.halted.is_none() && self.domains.values().all(Domain::is_running)
     }
 
-    /// Why the coordinator stopped deciding, if it did.
+    /// The error that halted the coordinator, if any.
     pub fn halted(&self) -> Option<&Error> {
         self.halted.as_ref()
     }
@@ -382,14 +382,14 @@ impl Coordinator {
         matches!(self.stopping, Some(Stopping::Stopped))
     }
 
-    /// The node that takes the statements of a table, while it runs.
+    /// The node that holds a running table's DML queue.
     pub fn queue_of(&self, job: JobId) -> Option<NodeId> {
         let graph = &self.jobs.get(&job)?.job.graph;
         let queue = graph.fragments.iter().find(|f| matches!(f.head, Head::Dml { .. }))?;
         self.fleet.place(queue.id)
     }
 
-    /// Domains, for people.
+    /// The status of all domains.
     pub fn domains(&self) -> Vec<DomainStatus> {
         self.domains.iter().map(|(id, d)| d.status(*id)).collect()
     }
@@ -400,7 +400,7 @@ impl Coordinator {
     }
 }
 
-/// The answer to statements that come too late.
+/// The error for requests during shutdown.
 fn shutting_down() -> Error {
     Error::new(ErrorKind::Unavailable, SqlState::ADMIN_SHUTDOWN, "the server is shutting down")
 }

@@ -1,7 +1,7 @@
-//! Moves: when a compute node comes, or is to go, domains start anew where there is room.
+//! Rebalancing: when a compute node joins or drains, domains restart with a new placement.
 //!
-//! One after the other, each after a checkpoint as for ALTER TABLE: nothing is lost, and statements wait. A domain moves only if that spreads the shards better, so it
-//! comes to an end.
+//! Domains move one at a time, each after a checkpoint as for ALTER TABLE: nothing is lost, and statements wait. A domain moves only if
+//! that improves the balance, so rebalancing terminates.
 
 use super::domain::Domain;
 use super::{Coordinator, Reply, Ticket};
@@ -10,12 +10,12 @@ use crate::state::MetaState;
 use eddyline_protocol::control::BuildJob;
 use eddyline_types::{DomainId, Error, JobId, NodeId, SqlState};
 
-/// Nodes often come together.
+/// Delays rebalancing, since nodes often join together.
 const SETTLE_US: u64 = 1_000_000;
-/// For what a domain does at the moment to be over, before it is looked at again.
+/// Delay before a busy domain is checked again.
 const AGAIN_US: u64 = 500_000;
 
-/// Somebody waits for a node to have no shards.
+/// A request that waits until a node has no shards.
 pub(super) struct Vacating {
     ticket: Ticket,
     node: NodeId,
@@ -23,12 +23,12 @@ pub(super) struct Vacating {
 }
 
 impl Coordinator {
-    /// There are other nodes to be used than before.
+    /// Schedules rebalancing after the set of usable nodes has changed.
     pub(super) fn balance_soon(&mut self) {
         self.balance_at_us = Some(self.now.mono_us + SETTLE_US);
     }
 
-    /// Takes note of the nodes that are to have no shards.
+    /// Updates the set of draining nodes.
     pub(super) fn note_drained(&mut self, state: &MetaState) {
         let drained = state.nodes.iter().filter(|(_, node)| node.is_drained).map(|(id, _)| *id).collect();
         if self.fleet.set_drained(drained) {
@@ -50,7 +50,7 @@ impl Coordinator {
         let is_due = self.balance_at_us.is_some_and(|at| at <= self.now.mono_us);
         if is_due && self.stopping.is_none() {
             let next = self.next_to_move();
-            // There may be more, also among those that are just being built.
+            // More domains may need to move, including those being built.
             let is_settled = next.is_none() && self.domains.values().all(Domain::is_running);
             self.balance_at_us = (!is_settled).then_some(self.now.mono_us + AGAIN_US);
             if let Some(job) = next.filter(|_| !self.is_moving()) {
@@ -72,12 +72,12 @@ impl Coordinator {
         }
     }
 
-    /// Tickets of those who wait.
+    /// Removes all drain waiters and returns their tickets.
     pub(super) fn end_vacating(&mut self) -> Vec<Ticket> {
         std::mem::take(&mut self.vacating).into_iter().map(|v| v.ticket).collect()
     }
 
-    /// A job of a domain that had better be elsewhere.
+    /// A job of the next domain whose placement can be improved.
     fn next_to_move(&self) -> Option<JobId> {
         let would_gain = |domain: &Domain| {
             let build = |job: &JobId| {

@@ -1,6 +1,6 @@
 //! RECOVER: quarantined jobs run again where they stopped.
 //!
-//! That is possible where all that a job reads stopped with it. What has gone on without it gives nothing twice: such a job is built anew, which is up to who asks.
+//! A job can resume only if all its upstreams stopped with it. Missed changes are not replayed: the caller must rebuild such a job.
 
 use super::commit::Origin;
 use super::{Coordinator, Reply, Ticket, shutting_down};
@@ -39,9 +39,9 @@ impl Coordinator {
         }
     }
 
-    /// The catalog says that they run: they are built like those that are there when a coordinator starts.
+    /// Rebuilds the jobs, as at coordinator start, once the catalog marks them as running.
     pub(super) fn recovered(&mut self, ticket: Ticket, jobs: &[JobId]) {
-        // Some may be dropped by now, or recovered by somebody else.
+        // Some may have been dropped or recovered concurrently.
         let mut left = BTreeSet::new();
         for job in jobs {
             if self.jobs.get_mut(job).is_some_and(|state| state.quarantined.take().is_some()) {
@@ -56,7 +56,7 @@ impl Coordinator {
     }
 }
 
-/// The answer to who needs a job that was given up.
+/// The error for a request that needs a quarantined job.
 pub(super) fn quarantined(message: &str, reason: &str) -> Error {
     let error = Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, message).with_detail(reason);
     error.with_hint("RECOVER lets it go on when the cause is mended.")

@@ -38,7 +38,7 @@ impl Coordinator {
         }
     }
 
-    /// Answers those whose epoch is durable now, or lost.
+    /// Replies to waiters whose epoch is now durable or rolled back.
     pub(super) fn settle_waiters(&mut self, job: JobId) {
         let Some(waiting) = self.waiting.remove(&job) else { return };
         let mut left = Vec::new();
@@ -90,7 +90,7 @@ fn dropped() -> Error {
     Error::user(SqlState::UNDEFINED_TABLE, "the relation was dropped")
 }
 
-/// What is to be said of an epoch of a job now; `None`: wait.
+/// The reply for a job's epoch; `None`: keep waiting.
 fn answer(state: &JobState, generation: u64, epoch: Epoch) -> Option<Result<Reply>> {
     match state.fate(generation, epoch) {
         Fate::Proposed => None,
@@ -104,7 +104,7 @@ fn answer(state: &JobState, generation: u64, epoch: Epoch) -> Option<Result<Repl
     }
 }
 
-/// The error of work that was undone with its domain, and why that was; `None`: another node leads now. If nobody is to blame, the same may be tried again.
+/// The error for rolled-back work. A `reason` of `None` means a leader change. Retryable unless a job was at fault.
 pub(super) fn rolled_back(reason: Option<&Error>) -> Error {
     let cause = reason.filter(|e| e.kind() != ErrorKind::Unavailable);
     let kind = if cause.is_some() { ErrorKind::Conflict } else { ErrorKind::Unavailable };

@@ -1,7 +1,7 @@
-//! Another member leads, because somebody wants it so.
+//! Leadership transfer on request.
 //!
-//! Voters elect nobody while they have just heard of a leader, so he falls silent for as long as that lasts, and then asks his successor to stand for
-//! election before the others do. What is to be written meanwhile waits.
+//! Voters reject candidates while the leader's lease lasts. So the leader pauses its heartbeats until the lease expires, then asks the
+//! successor to start an election before the others do. Writes wait meanwhile.
 
 use super::network::method;
 use super::{CAUGHT_UP, ELECTION_MAX_MS, RaftNode, TypeConfig};
@@ -16,10 +16,9 @@ use std::time::Duration;
 
 /// Longest wait for the successor, once it may be elected.
 const ELECTION_WAIT: Duration = Duration::from_secs(3);
-/// Before it is asked again.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// No heartbeats as long as it lives: a member that kept silent for ever could not lead again.
+/// Disables heartbeats until dropped; without them the member could not lead again.
 struct Silence<'a>(&'a Raft<TypeConfig>);
 
 impl<'a> Silence<'a> {
@@ -36,7 +35,7 @@ impl Drop for Silence<'_> {
 }
 
 impl RaftNode {
-    /// Returns when `successor` leads. Only for the leader. If it does not come to that, he goes on, or whom the others have elected.
+    /// Waits until `successor` is leader. Call on the leader. On failure, this node or any other elected member leads.
     pub async fn hand_over(&self, successor: u64) -> Result<()> {
         let m = self.raft.metrics().borrow().clone();
         if successor == self.node() {
@@ -55,7 +54,7 @@ impl RaftNode {
         }
         let own = Local::new(Hello::new(&self.settings.cluster, self.node()), self.settings.transport.clone());
         let peer = Peer::new(address, own.to(successor), Arc::new(NothingServed));
-        // Before anything stands still for it.
+        // Check that the successor is reachable before pausing anything.
         peer.connection().await?;
 
         let _nothing_is_written = self.writes.write().await;

@@ -1,7 +1,7 @@
 //! The Raft log, the vote and the current snapshot in one redb file.
 //!
 //! All writes go through one thread, in order; each is one redb transaction with one fsync (purges ride along without). Entries
-//! are readable from memory as soon as `append` returns. Every stored value carries a checksum: a damaged one is named, not used.
+//! are readable from memory as soon as `append` returns. Every stored value carries a checksum, and a mismatch is an error.
 //! The log in memory is bounded by the snapshot policy.
 
 use super::TypeConfig;
@@ -35,7 +35,6 @@ const QUEUE: usize = 64;
 type LogEntry = Entry<TypeConfig>;
 type Storage<T> = std::result::Result<T, StorageError<u64>>;
 
-/// What is kept in memory.
 #[derive(Default)]
 struct Cached {
     entries: BTreeMap<u64, LogEntry>,
@@ -60,7 +59,7 @@ pub(super) struct LogStore {
     writer: Writer,
 }
 
-/// The way to the writer thread.
+/// Handle of the writer thread.
 #[derive(Clone)]
 pub(super) struct Writer(mpsc::Sender<Write>);
 
@@ -112,7 +111,7 @@ fn open_database(path: &Path) -> Result<Database> {
     }
 }
 
-/// Reads everything; errors are texts for people.
+/// Loads the whole file; errors are user-facing messages.
 fn load(db: &Database) -> std::result::Result<(Cached, Option<Vec<u8>>), String> {
     let text = |e: redb::Error| e.to_string();
     let txn = db.begin_write().map_err(|e| e.to_string())?;
@@ -171,7 +170,7 @@ fn load(db: &Database) -> std::result::Result<(Cached, Option<Vec<u8>>), String>
     Ok((cached, snapshot))
 }
 
-/// Bytes with a checksum before them.
+/// Prefixes the bytes with their checksum.
 fn seal(bytes: &[u8]) -> Vec<u8> {
     let mut sealed = crc32fast::hash(bytes).to_le_bytes().to_vec();
     sealed.extend_from_slice(bytes);
@@ -200,7 +199,7 @@ async fn write_loop(db: Database, mut queue: mpsc::Receiver<Write>) {
                     continue;
                 }
                 let result = disturbed(|| append(db, &entries)).await.map_err(std::io::Error::other);
-                // Durable, but nobody knows yet.
+                // Durable, but not yet acknowledged.
                 eddyline_env::failpoint::hit("meta.log_appended");
                 done.log_io_completed(result);
             }
@@ -270,7 +269,7 @@ impl Writer {
         let (done, wait) = oneshot::channel();
         let gone = || std::io::Error::other("the meta log's thread has ended");
         self.0.send(write(done)).await.map_err(|_| gone())?;
-        // The disk answers or fails; there is nothing else to do meanwhile.
+        // No timeout: nothing can proceed until the write completes or fails.
         wait.await.map_err(|_| gone())?
     }
 

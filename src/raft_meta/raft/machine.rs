@@ -113,7 +113,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
         }
         self.publish.send_replace(Arc::new(self.state.clone()));
         for command in applied {
-            // Nobody may follow any more.
+            // The feed may have no receivers.
             let _ = self.feed.send(command);
         }
         Ok(outcomes)

@@ -33,7 +33,7 @@ pub use network::RaftService;
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct CommandBytes(pub Vec<u8>);
 
-/// What applying an entry answered: the outcomes of its changes.
+/// The outcomes of an entry's changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Outcomes(pub Vec<Outcome>);
 
@@ -47,7 +47,6 @@ openraft::declare_raft_types!(
         AsyncRuntime = runtime::Runtime,
 );
 
-/// Settings of the Raft group, resolved.
 #[derive(Clone, Debug)]
 pub struct RaftSettings {
     /// This node.
@@ -56,9 +55,9 @@ pub struct RaftSettings {
     pub cluster: String,
     /// How members reach each other.
     pub transport: Transport,
-    /// Addresses of all voters, this node included, if it founds the group now; an empty disk alone is no reason to.
+    /// Addresses of all voters, including this node, if it is to bootstrap the group. An empty disk alone never triggers a bootstrap.
     pub founds: Option<BTreeMap<u64, String>>,
-    /// There are or may be other members. A group of one needs no heartbeats: an idle server shall sleep.
+    /// There may be other members. A group of one sends no heartbeats, so that an idle server sleeps.
     pub has_others: bool,
     /// Entries after which a snapshot is made.
     pub snapshot_after: u64,
@@ -80,10 +79,9 @@ impl Default for RaftSettings {
     }
 }
 
-/// Figures for the status and the metrics.
+/// Raft state for the status and the metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RaftFigures {
-    /// Term.
     pub term: u64,
     /// Leader, if known.
     pub leader: Option<u64>,
@@ -95,13 +93,13 @@ pub struct RaftFigures {
     pub snapshot: Option<u64>,
 }
 
-/// Entries that a new member may be behind when it gets a vote.
+/// A learner becomes a voter once it lags by at most this many entries.
 const CAUGHT_UP: u64 = 100;
-/// Voters elect nobody for so long after they have heard of a leader, and stand for election themselves after half as long or more again.
+/// The leader lease: voters reject candidates for this long after a heartbeat, and start an election at least half as long after that.
 const ELECTION_MAX_MS: u64 = 600;
-/// Between two attempts of a leader that reaches no majority to find out that it still is one.
+/// Delay between attempts to confirm leadership without a quorum.
 const LEAD_PAUSE: Duration = Duration::from_millis(100);
-/// Without a word from a majority for so long a leader stops deciding.
+/// A leader that has not reached a quorum for this long stops its coordinator.
 const ALONE_MS: u64 = 2_000;
 
 /// A write that takes longer is logged.
@@ -114,12 +112,12 @@ pub struct RaftNode {
     settings: RaftSettings,
     writer: log_store::Writer,
     feed: broadcast::Sender<Applied>,
-    /// Held by who writes; all of it while the lead is handed over.
+    /// Held shared by writers, and exclusively during a leadership transfer.
     writes: RwLock<()>,
 }
 
 impl RaftNode {
-    /// Opens log and snapshot in `dir`, founds the group if they are new. Damaged files are an error of kind `Corruption`.
+    /// Opens the log and snapshot in `dir`, and bootstraps a new group. Damaged files are an error of kind `Corruption`.
     pub async fn open(dir: &Path, settings: RaftSettings) -> Result<Self> {
         let path = dir.join("raft.redb");
         let opened = eddyline_env::spawn::blocking(move || log_store::LogStore::open(&path)).await;
@@ -168,7 +166,7 @@ impl RaftNode {
                     return Some(m.current_term);
                 }
             } else if is_leader {
-                // Members that are gone refuse at once, and every attempt changes the metrics.
+                // Avoid spinning: stopped members refuse connections at once, and every attempt changes the metrics.
                 clock::sleep(LEAD_PAUSE).await;
             }
             if let Some(Err(_)) = clock::timeout(Duration::from_millis(200), metrics.changed()).await {
@@ -177,7 +175,7 @@ impl RaftNode {
         }
     }
 
-    /// Says that a coordinator begins here, which gives it numbers of its own.
+    /// Records the start of a coordinator, which gives it its own number range.
     pub async fn lead(&self, term: u64) -> Result<()> {
         let outcomes = self.write(&Command { term, changes: vec![Change::Lead { node: NodeId(self.node() as u32) }] }).await?;
         match outcomes.as_slice() {
@@ -186,7 +184,7 @@ impl RaftNode {
         }
     }
 
-    /// Returns when this node does not lead in this term any more, or has not heard from a majority for so long that another one may.
+    /// Waits until this node loses leadership of `term`, or has lacked a quorum long enough for another node to be elected.
     pub async fn deposed(self: Arc<Self>, term: u64) {
         loop {
             {
@@ -201,7 +199,7 @@ impl RaftNode {
         }
     }
 
-    /// Whether this node knows who leads: then what it has applied is at most some heartbeats old.
+    /// Whether this node knows a leader, so that its state is at most a few heartbeats old.
     pub fn is_current(&self) -> bool {
         self.figures().leader.is_some()
     }
@@ -219,7 +217,7 @@ impl RaftNode {
         self.feed.subscribe()
     }
 
-    /// One step towards these members: new ones learn, those that have caught up vote, those that are not wanted leave. Only the leader may.
+    /// One step towards `wanted`: adds learners, promotes those that have caught up, removes other members. Call on the leader.
     pub async fn keep_members(&self, wanted: &BTreeMap<u64, String>) -> Result<()> {
         let failed = |e: &dyn std::fmt::Display| Error::unavailable(format!("changing the members failed: {e}"));
         let m = self.raft.metrics().borrow().clone();
@@ -243,7 +241,7 @@ impl RaftNode {
             tracing::info!(nodes = ?promoted, "members of the meta group vote from now on");
             return self.raft.change_membership(ChangeMembers::AddVoterIds(promoted), true).await.map(drop).map_err(|e| failed(&e));
         }
-        // A node that has no entry founded the group and has not registered yet.
+        // This node may have bootstrapped the group and not registered yet.
         let gone: BTreeSet<u64> = known.iter().filter(|id| !wanted.contains_key(id) && **id != self.settings.node).copied().collect();
         if gone.is_empty() || wanted.is_empty() {
             return Ok(());
@@ -302,7 +300,7 @@ impl RaftNode {
         match written {
             Some(Ok(response)) => Ok(response.data.0),
             Some(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to)))) => {
-                // Who waits for what was to be decided asks the other one.
+                // Callers retry at the new leader.
                 let leader = to.leader_node.map_or_else(|| "unknown".to_owned(), |n| n.addr);
                 Err(interrupted().with_detail(format!("The leader is {leader}.")))
             }
@@ -325,7 +323,6 @@ impl RaftNode {
         self.state.clone()
     }
 
-    /// Figures now.
     pub fn figures(&self) -> RaftFigures {
         let metrics = self.raft.metrics();
         let m = metrics.borrow();

@@ -44,7 +44,7 @@ impl Network {
     }
 }
 
-/// The way to one member.
+/// RPC client for one member.
 pub(super) struct Member {
     target: u64,
     peer: eddyline_rpc::Peer,
@@ -54,7 +54,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Member;
 
     async fn new_client(&mut self, target: u64, node: &BasicNode) -> Member {
-        // Whoever else came to that address must not vote in its place.
+        // Pin the node id, so that another node at that address cannot vote in its place.
         let own = self.own.clone().to(target);
         Member { target, peer: eddyline_rpc::Peer::new(&node.addr, own, Arc::new(NothingServed)) }
     }

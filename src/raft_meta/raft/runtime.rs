@@ -6,7 +6,7 @@ use rand08::rngs::SmallRng;
 use std::future::Future;
 use std::time::Duration;
 
-/// See the module's documentation.
+/// Tokio with a seedable random number generator.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Runtime;
 

@@ -1,5 +1,5 @@
-//! kill -9 between any two steps of a write: a child process works on a directory and dies at a fail point; what it had been told to be
-//! done must be there afterwards, and what is there must be whole.
+//! Crash tests: a child process aborts at a fail point between two steps of a write. Afterwards every acknowledged change must be
+//! present and the state consistent.
 
 use super::{FakeExecutor, FakeStore, graph, relation};
 use crate::{Meta, MetaConfig};
@@ -62,7 +62,7 @@ async fn child() {
     }
 }
 
-/// Compares what the child was told with what is there.
+/// Compares the child's acknowledged changes with the recovered state.
 async fn check(dir: &Path, newest: &mut Epoch) {
     let meta = Meta::open(dir, config()).await.unwrap();
     let catalog = meta.catalog();

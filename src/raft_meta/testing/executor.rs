@@ -28,7 +28,7 @@ pub(crate) struct Calls {
     pub rows: u64,
 }
 
-/// See the module's documentation.
+/// Records calls and acknowledges barriers without running shards.
 #[derive(Clone)]
 pub(crate) struct FakeExecutor {
     pub calls: Arc<Mutex<Calls>>,
@@ -44,7 +44,7 @@ impl FakeExecutor {
         (Arc::new(FakeExecutor { calls: Arc::default(), events, upload_delay }), receiver)
     }
 
-    /// What a source does.
+    /// Sends an event, as a source would.
     pub fn send(&self, event: ExecutorEvent) {
         self.events.send(event).unwrap();
     }

@@ -1,4 +1,4 @@
-//! What users and operators do, and what they may be told.
+//! Simulated client and operator requests, and checks of their replies.
 
 use super::World;
 use crate::command::NewRelation;
@@ -201,7 +201,7 @@ impl World {
         self.step(Event::Drop { ticket, ids });
     }
 
-    /// An epoch that a job got lately, committed or lost or on its way.
+    /// A recent epoch of a job: committed, rolled back or in flight.
     fn some_epoch(&mut self) -> Option<(JobId, u64, Epoch)> {
         let jobs: Vec<JobId> = self.injected.keys().copied().collect();
         let job = *jobs.choose(&mut self.rng)?;

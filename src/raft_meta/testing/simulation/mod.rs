@@ -56,7 +56,7 @@ enum Due {
         target: BuildTarget,
         jobs: Vec<JobId>,
     },
-    /// Something that a node sent before it was taken for gone.
+    /// A delayed message from a node that was declared lost.
     Late {
         node: NodeId,
         event: ExecutorEvent,
@@ -170,7 +170,7 @@ impl World {
         world
     }
 
-    /// All nodes come to a new leader, one after the other.
+    /// Connects all nodes to a new leader, one at a time.
     fn call_nodes(&mut self) {
         for node in self.nodes.keys().copied().collect::<Vec<_>>() {
             self.later(100, 50_000, Due::Up { node });
@@ -299,12 +299,12 @@ impl World {
         self.queue.clear();
         self.nodes.values_mut().for_each(|node| *node = Node::default());
         self.skew_ms += self.rng.random_range(-20_000..20_000);
-        // A member that nobody missed goes on in its term.
+        // A member that restarts before an election keeps its term.
         self.term += self.rng.random_range(0..2);
         self.lead();
     }
 
-    /// Another node leads. What the old leader has sent to Raft is replicated already, or it comes too late; he may also say again what he has said.
+    /// Changes the leader. The old leader's proposal is already replicated, arrives late, or is duplicated.
     fn depose(&mut self) {
         self.count("depositions");
         if let Some(changes) = self.last_command.take().filter(|_| self.rng.random_bool(0.5)) {
@@ -326,7 +326,7 @@ impl World {
         self.lead();
     }
 
-    /// A new leader, who knows what is replicated and nothing else. Clients that wait for a commit ask it again.
+    /// Starts a leader from the replicated state alone. Commit waiters retry there.
     fn lead(&mut self) {
         self.uncollected.clear();
         self.not_uploaded.clear();

@@ -1,4 +1,4 @@
-//! Compute nodes as the coordinator sees them: they build, pass barriers, upload, fail, die, and are cut off and come back with old news.
+//! Simulated compute nodes: they build, pass barriers, upload, fail, crash, and deliver stale messages after a partition.
 
 use super::{Due, World};
 use crate::coordinator::{BuildTarget, Event};
@@ -11,7 +11,6 @@ use rand::seq::IndexedRandom;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// One node.
 #[derive(Default)]
 pub(super) struct Node {
     /// The leader knows it.
@@ -58,7 +57,7 @@ impl World {
             assert!(!self.node(node).shards.contains_key(&id), "job {id} is built while it has shards on node {node}");
             let hosts = job.job.graph.fragments.iter().flat_map(|f| &build.places[&f.id]);
             assert!(hosts.into_iter().any(|host| *host == node), "job {id} has no shard on node {node}");
-            // What reads another one's table must be where that one's newest rows are.
+            // A fragment that reads another's table must be colocated with it.
             for edge in job.job.graph.edges.iter().filter(|e| e.dispatch == Dispatch::NoShuffle) {
                 let EdgeFrom::Fragment(from) = edge.from else { panic!("an edge still names a relation") };
                 assert_eq!(build.places[&from], build.places[&edge.to], "job {id} is apart from what it reads");
@@ -131,7 +130,7 @@ impl World {
         self.later(50, slow, Due::Collect { node, attempt, jobs, barrier, rows });
     }
 
-    /// What these shards were about to say is never said.
+    /// Discards the pending messages of these shards.
     fn cancel(&mut self, node: NodeId, jobs: &[JobId]) {
         let is_hit = |due: &Due| due.origin().is_some_and(|(n, senders)| n == node && senders.iter().any(|j| jobs.contains(j)));
         self.queue.retain(|_, due| !is_hit(due));
@@ -247,7 +246,7 @@ impl World {
         self.step(Event::Executor { node, event });
     }
 
-    /// A node dies, or is cut off: then what it had to say comes when nobody expects it any more.
+    /// Crashes or partitions a node. After a partition its messages arrive late.
     pub(super) fn lose_node(&mut self) {
         let up: Vec<NodeId> = self.nodes.iter().filter(|(_, n)| n.is_up && !n.is_dead).map(|(id, _)| *id).collect();
         let Some(node) = up.choose(&mut self.rng).copied() else { return };
