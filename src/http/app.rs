@@ -1,4 +1,4 @@
-//! What handlers share: the frontend, admission of requests, deadlines, bodies.
+//! State shared by the handlers: the frontend, admission control, deadlines and body limits.
 //!
 //! A request's work runs as a task of the shared runtime and ends when the client goes away; the server's own threads only move bytes.
 
@@ -20,7 +20,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Memory of a body and of what is made of it, in sizes of the body: short values take more as columns.
+/// Memory charged per byte of a body. It covers the decoded columns, which are larger than short values.
 const BODY_FACTOR: usize = 4;
 
 /// Shared by all handlers.
@@ -32,7 +32,7 @@ pub(crate) struct App {
     missing_columns: Mutex<BTreeMap<ObjectId, MissingColumns>>,
 }
 
-/// The right to work; held until the answer is sent.
+/// An admission permit, held until the response is sent.
 pub(crate) type Slot = OwnedSemaphorePermit;
 
 impl App {
@@ -102,7 +102,7 @@ impl App {
             let refusal = Failure::bad_request("the request's Content-Encoding is not supported").with_hint("Use gzip or deflate.");
             return Err(Failure { status: Some(actix_web::http::StatusCode::UNSUPPORTED_MEDIA_TYPE), ..refusal });
         }
-        // The limit counts what comes out.
+        // The limit applies to the decompressed size.
         let mut payload = actix_web::dev::Decompress::from_headers(payload, request.headers());
         let mut body = BytesMut::new();
         let mut held = self.frontend.budget().account(&user(request)).charge();
@@ -130,7 +130,7 @@ impl App {
     }
 }
 
-/// A request's body, paid for.
+/// A request body with its memory charge.
 pub(crate) struct Body {
     bytes: Bytes,
     _held: Charge,

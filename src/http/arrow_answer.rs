@@ -1,4 +1,4 @@
-//! Arrow for other programs: `jsonb`, `inet` and `cidr` are stored in forms of our own, and are sent as text.
+//! Arrow responses. `jsonb`, `inet` and `cidr` have internal encodings, so they are sent as text.
 
 use arrow::array::{Array, ArrayRef, AsArray, ListArray, RecordBatch, RecordBatchOptions, StringArray, StructArray};
 use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema};

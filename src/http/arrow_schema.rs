@@ -1,9 +1,9 @@
-//! Schemas of Arrow streams from clients. The library that reads them panics at types that do not exist, so they are looked at before.
+//! Validates the schemas of Arrow streams from clients, because the Arrow reader panics on invalid types.
 
 use arrow::error::ArrowError;
 use arrow_ipc::{DateUnit, Endianness, Field, Int, IntervalUnit, Precision, Schema, TimeUnit, Type};
 
-/// Refuses fields that cannot be, and types that no column takes.
+/// Rejects malformed fields and unsupported types.
 pub(crate) fn check(schema: Schema<'_>) -> Result<(), ArrowError> {
     let fields = schema.fields().filter(|_| schema.endianness() == Endianness::Little);
     let is_good = fields.is_some_and(|fields| fields.iter().all(is_good));

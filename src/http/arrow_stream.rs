@@ -1,4 +1,4 @@
-//! Arrow streams from clients: every length that one declares is compared with what is there before memory is taken for it.
+//! Reads Arrow streams from clients. Every declared length is checked against the input before memory is allocated.
 
 use arrow::array::RecordBatch;
 use arrow::compute::concat_batches;
@@ -7,9 +7,9 @@ use arrow_ipc::reader::StreamReader;
 use arrow_ipc::{Buffer, root_as_message};
 use std::panic::catch_unwind;
 
-/// Bytes that the buffers of a stream may have when they are decompressed.
+/// Maximum decompressed size of a stream's buffers.
 const MAX_DECODED_BYTES: u64 = 1 << 30;
-/// Rows that a batch may have whose columns take no space.
+/// Maximum rows of a batch whose columns occupy no bytes.
 const FREE_ROWS: u64 = 1 << 16;
 
 /// All rows of a stream.
@@ -67,7 +67,7 @@ fn check(mut rest: &[u8]) -> Result<(), ArrowError> {
         for buffer in batch.buffers().into_iter().flatten().filter(|b| batch.compression().is_some() && b.length() > 0) {
             let at = usize::try_from(buffer.offset()).unwrap_or(usize::MAX);
             let length = body.get(at..at.saturating_add(8)).and_then(|b| b.try_into().ok()).map(i64::from_le_bytes);
-            // -1: this buffer is stored as it is.
+            // -1 marks an uncompressed buffer.
             decoded = match length {
                 Some(-1) => decoded,
                 Some(length) if length >= 0 => decoded.saturating_add(length as u64),
@@ -107,7 +107,7 @@ mod tests {
         for compression in [None, Some(CompressionType::LZ4_FRAME), Some(CompressionType::ZSTD)] {
             let (batch, bytes) = stream(compression);
             assert_eq!(read(&bytes).unwrap(), batch);
-            // Every 8 bytes as a huge length: whatever they stand for, no memory is taken for it.
+            // Overwrite each position with a huge length: none may cause an allocation.
             for at in (0..bytes.len().min(1500) - 8).step_by(4) {
                 for length in [1i64 << 50, i64::MAX, -2] {
                     let mut damaged = bytes.clone();

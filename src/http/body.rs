@@ -17,7 +17,7 @@ use eddyline_types::{Error, Result, SqlState};
 use serde::Deserialize;
 use std::collections::{BTreeSet, HashMap};
 
-/// Text in UTF-16 grows by at most half as UTF-8. Compression is the business of `Content-Encoding`, which has its own limit.
+/// UTF-16 grows by at most half as UTF-8. Decompression follows `Content-Encoding` and has its own limit.
 const MAX_GROWTH: u64 = 2;
 
 /// Rows from a body of some media type.
@@ -33,7 +33,7 @@ pub(crate) fn decode(kind: &str, body: &[u8], relation: &Relation, defaults: &De
         json::text(text).map_err(|_| Failure::bad_request("the request's body is not UTF-8"))
     }
     match kind {
-        // What curl says without being told is taken as JSON, too.
+        // curl's default content type is read as JSON too.
         "" | "application/json" | "application/x-www-form-urlencoded" => Ok(table.json(utf8(&text()?)?)?),
         "application/x-ndjson" | "application/ndjson" | "application/jsonl" => Ok(table.objects(Objects::Lines(utf8(&text()?)?))?),
         "text/csv" => Ok(table.csv(utf8(&text()?)?.as_bytes())?),
@@ -57,7 +57,7 @@ enum Objects<'a> {
 }
 
 impl<'a> Objects<'a> {
-    /// Calls `take` with each, which is well-formed.
+    /// Calls `take` with each object, after checking its syntax.
     fn each(self, mut take: impl FnMut(&'a str) -> Result<()>) -> Result<()> {
         match self {
             Objects::Array(text) => {
@@ -123,7 +123,7 @@ impl<'a> Table<'a> {
         fields.into_iter().map(|field| self.column(field.as_ref())).collect::<Result<Vec<_>>>()?.into_iter().map(column).collect()
     }
 
-    /// `[{..}, ..]`, or an answer of ours: `{"columns":[..],"rows":[[..], ..]}`
+    /// Decodes `[{..}, ..]`, or the response format `{"columns":[..],"rows":[[..], ..]}`.
     fn json(&self, text: &str) -> Result<RecordBatch> {
         let mut scanner = Scanner::new(text);
         if scanner.peek() == Some(b'[') {
@@ -187,7 +187,7 @@ impl<'a> Table<'a> {
         let (mut decoder, mut rest) = match CsvOptions::default().open(text, true, &names) {
             CsvStart::Found { decoder, bytes, .. } => (decoder, &text[bytes..]),
             CsvStart::Bad(error, ..) => {
-                // The first name that is no column says more.
+                // Prefer the more specific error about the first unknown column.
                 eddyline_formats::csv::each_record(json::text(text)?, |header| {
                     self.columns(header.into_iter().flatten()).and(Err(error.clone()))
                 })?;
@@ -215,7 +215,7 @@ impl<'a> Table<'a> {
 
     fn arrow(&self, batch: &RecordBatch) -> Result<RecordBatch> {
         let definitions = self.columns(batch.schema_ref().fields().iter().map(|field| field.name()))?;
-        // A field of a column's own type is what an answer of ours has.
+        // Our own responses use the column's exact type.
         let is_own = |field: &Field| self.column(field.name()).is_ok_and(|at| self.visible[at].data_type == *field.data_type());
         let origin = |field: &Field| if is_own(field) { Origin::Own } else { Origin::Foreign };
         let (rows, rejected) = BatchConverter::new(&definitions, self.defaults).convert(batch.schema_ref(), batch, origin)?;
@@ -248,7 +248,7 @@ fn set(row: &mut Row<'_>, at: usize, value: Value<'_>) -> Result<(), Problem> {
     row.set(at, &datum)
 }
 
-/// 42703.
+/// The error for an undefined column (42703).
 pub(crate) fn undefined(relation: &Relation, name: &str) -> Error {
     Error::user(SqlState::UNDEFINED_COLUMN, format!("column \"{name}\" of relation \"{}\" does not exist", relation.name))
 }

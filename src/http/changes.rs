@@ -1,7 +1,7 @@
 //! Change feeds: `GET /v1/views/{name}/changes`, as server-sent events, or as messages of a WebSocket.
 //!
-//! Every event is one JSON object that names itself in `event`. One with an id closes a commit: who has it goes on behind it, after anything that parted him from the
-//! server. What a commit has changed becomes text once for all who follow.
+//! Each event is one JSON object with its type in `event`. An event with an ID ends a commit, and a client can resume from that ID after a
+//! disconnect. A commit's changes are serialized once for all subscribers.
 
 use crate::app::App;
 use crate::failure::Failure;
@@ -22,17 +22,14 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// Events that may wait for a client.
 const WAITING: usize = 4;
-/// A client that takes nothing for so long is left alone; it can go on where it was.
+/// A client that reads nothing for this long is disconnected. It can resume from its last event.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// The longest silence.
+/// Maximum time between two events.
 const PROGRESS: Duration = Duration::from_secs(10);
-/// Rows of one event.
 const ROWS: usize = 1000;
-/// As a browser sends it when it connects again.
+/// Sent by a browser when it reconnects.
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
-/// What stands before the JSON of an event.
 const DATA: &[u8] = b"data: ";
 
 /// `GET /v1/views/{name}/changes?from=snapshot|now|<epoch>`.
@@ -64,7 +61,7 @@ pub(crate) async fn get(
         .work(async move {
             let _slot = slot;
             match session.follow(&relation, from).await {
-                // It can do nothing about that but begin again, so that is what happens.
+                // The client's only remedy is a new snapshot, so send one.
                 Err(e) if begins_again && is_unknown_place(&e) => Ok((session.follow(&relation, FeedFrom::Snapshot).await?, true)),
                 feed => Ok((feed?, from == FeedFrom::Snapshot)),
             }
@@ -72,7 +69,7 @@ pub(crate) async fn get(
         .await?;
     let (sender, receiver) = mpsc::channel(WAITING);
     let task = AbortOnDrop(spawn::task("http changes", events(feed.0, feed.1, sender)));
-    // Any other upgrade, such as h2c, is an offer that a server may pass over.
+    // Other upgrades, such as h2c, may be ignored.
     if request.headers().get_all(UPGRADE).any(|to| to.to_str().is_ok_and(|to| to.to_lowercase().contains("websocket"))) {
         return socket(&request, payload, receiver, task);
     }
@@ -86,7 +83,7 @@ pub(crate) async fn get(
     Ok(HttpResponse::Ok()
         .content_type("text/event-stream")
         .insert_header((CACHE_CONTROL, "no-store"))
-        // Events are for now: neither a compressor nor a proxy may collect them.
+        // Keep compressors and proxies from buffering events.
         .insert_header(ContentEncoding::Identity)
         .insert_header(("X-Accel-Buffering", "no"))
         .streaming(futures::stream::unfold((receiver, task), |(mut receiver, task)| async move {
@@ -109,7 +106,7 @@ fn epoch(text: &str) -> Option<Epoch> {
     text.parse().ok().map(Epoch)
 }
 
-/// The changes behind it are forgotten, or it never was: the server may be another one by now.
+/// Whether a resume position has expired or never existed, for example because it comes from another server.
 fn is_unknown_place(error: &Error) -> bool {
     [SqlState("72000"), SqlState::INVALID_PARAMETER_VALUE].contains(&error.sqlstate())
 }
@@ -220,7 +217,7 @@ fn changed(part: &Part) -> Arc<[u8]> {
     text.into()
 }
 
-/// The same events, each as a message of text without the lines around it.
+/// Sends the events as WebSocket text messages, without the SSE framing.
 fn socket(
     request: &HttpRequest,
     payload: web::Payload,
@@ -249,7 +246,7 @@ fn socket(
                 said = said.recv() => match said {
                     Some(Ok(actix_ws::Message::Ping(bytes))) if session.pong(&bytes).await.is_ok() => {}
                     Some(Ok(actix_ws::Message::Pong(_) | actix_ws::Message::Text(_) | actix_ws::Message::Binary(_) | actix_ws::Message::Continuation(_))) => {}
-                    // It leaves, or has left.
+                    // The client disconnected.
                     _ => break,
                 },
             }

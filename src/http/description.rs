@@ -1,6 +1,7 @@
-//! `GET /openapi.json`: what the handlers say of themselves, put together.
+//! `GET /openapi.json`: the OpenAPI document, generated from the handlers' annotations.
 //!
-//! A path such as `/v1/{views|tables}/{name}/rows` stands for one of each, and `*` in the name of its operation for what is meant: `getViewRows`, `getTableRows`.
+//! A path such as `/v1/{views|tables}/{name}/rows` expands to one path per alternative. `*` in its operation ID becomes the resource kind:
+//! `getViewRows`, `getTableRows`.
 
 use crate::{changes, figures, ingest, resources, rows, sql, status, webhooks};
 use actix_web::HttpResponse;
@@ -51,11 +52,11 @@ pub(crate) async fn get() -> HttpResponse {
     HttpResponse::Ok().content_type("application/json").body(TEXT.as_str())
 }
 
-/// An error: a problem as RFC 9457 has it, with the same fields as over the Postgres wire.
+/// An error in RFC 9457 format, with the fields of a PostgreSQL error.
 #[derive(ToSchema)]
 #[expect(dead_code, reason = "only described: `failure` writes it")]
 pub(crate) struct Problem {
-    /// What the status is called.
+    /// The HTTP reason phrase.
     title: String,
     status: u16,
     /// The message.
@@ -70,27 +71,27 @@ struct SqlError {
     code: String,
     message: String,
     detail: Option<String>,
-    /// What to do.
+    /// A suggested fix.
     hint: Option<String>,
-    /// The character of the statement, from 1, that it is about.
+    /// Character position of the error in the statement, starting at 1.
     position: Option<u32>,
     statement: Option<String>,
 }
 
-/// What a statement answers.
+/// The result of one statement.
 #[derive(ToSchema)]
 #[expect(dead_code, reason = "only described: `format` writes it")]
 pub(crate) struct StatementResult {
     /// The command tag of Postgres.
     tag: Option<String>,
     columns: Option<Vec<ColumnOfResult>>,
-    /// Arrays, or objects by `shape`; `null` for a key that is not there.
+    /// Arrays or objects, depending on `shape`; `null` for a missing key.
     rows: Option<Vec<Value>>,
-    /// Rows that were changed.
+    /// Number of affected rows.
     count: Option<u64>,
-    /// When the rows were so.
+    /// The epoch that was read or written.
     epoch: Option<u64>,
-    /// For `after`: there are more rows.
+    /// Page token for `after`; present if there are more rows.
     next: Option<String>,
     notices: Option<Vec<NoticeOfResult>>,
 }
@@ -109,12 +110,12 @@ struct NoticeOfResult {
     message: String,
 }
 
-/// The answer to rows that were sent.
+/// The result of an insert.
 #[derive(ToSchema)]
 #[expect(dead_code, reason = "only described: `ingest` writes it")]
 pub(crate) struct Inserted {
     rows: u64,
-    /// Since when they are durable.
+    /// The epoch at which the rows are durable.
     epoch: Option<u64>,
 }
 
@@ -159,7 +160,7 @@ fn operations(item: &mut PathItem) -> impl Iterator<Item = &mut Operation> {
     [&mut item.get, &mut item.post, &mut item.delete].into_iter().flatten()
 }
 
-/// What all operations have: parameters of their paths, and errors.
+/// Adds path parameters and the error response to every operation.
 struct Common;
 
 impl Modify for Common {
@@ -205,7 +206,7 @@ mod tests {
         {
             assert!(names.contains(name), "{name} is missing in {names:?}");
         }
-        // What routes serve and nobody described.
+        // Every route must be documented.
         let routes = include_str!("routes.rs");
         let served = routes.split("read(\"").chain(routes.split("post(\"")).skip(1).filter_map(|part| part.split('"').next());
         for path in served.filter(|path| path.starts_with("/v1") && !path.contains("{family}")) {

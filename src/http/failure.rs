@@ -13,7 +13,7 @@ use std::fmt;
 pub(crate) struct Failure {
     pub(crate) error: Error,
     pub(crate) statement: Option<String>,
-    /// Instead of the status of the error's kind.
+    /// Overrides the status derived from the error.
     pub(crate) status: Option<StatusCode>,
 }
 
@@ -23,27 +23,24 @@ impl Failure {
         Failure { error, statement: Some(statement.to_owned()), status: None }
     }
 
-    /// The request itself is wrong.
     pub(crate) fn bad_request(message: impl Into<String>) -> Self {
         Error::user(SqlState::INVALID_PARAMETER_VALUE, message).into()
     }
 
-    /// What the path names does not exist.
     pub(crate) fn not_found(message: impl Into<String>) -> Self {
         Failure { status: Some(StatusCode::NOT_FOUND), ..Error::user(SqlState::UNDEFINED_OBJECT, message).into() }
     }
 
-    /// Tells what to do.
     pub(crate) fn with_hint(mut self, hint: &str) -> Self {
         self.error = self.error.with_hint(hint);
         self
     }
 
-    /// The body.
+    /// The response body.
     pub(crate) fn to_json(&self) -> Value {
         let mut error = json!({ "code": self.error.sqlstate().0, "message": self.error.message() });
         let fields = error.as_object_mut().expect("the macro made an object");
-        // It may end in a log.
+        // The response may be logged.
         let statement = self.statement.as_deref().map(without_secrets);
         for (name, text) in [("detail", self.error.detail()), ("hint", self.error.hint()), ("statement", statement.as_deref())] {
             if let Some(text) = text {
@@ -83,7 +80,7 @@ impl ResponseError for Failure {
         if status == StatusCode::UNAUTHORIZED {
             response.insert_header((WWW_AUTHENTICATE, "Basic realm=\"eddyline\", charset=\"UTF-8\""));
         }
-        // A problem as RFC 9457 has it, with the error as over the wire in it.
+        // RFC 9457 problem details that embed the SQL error.
         let mut body = self.to_json();
         body["title"] = status.canonical_reason().unwrap_or("Error").into();
         body["status"] = status.as_u16().into();
@@ -108,7 +105,7 @@ fn status(error: &Error) -> StatusCode {
         SqlState::TOO_MANY_CONNECTIONS | SqlState::CANNOT_CONNECT_NOW | SqlState::ADMIN_SHUTDOWN | SqlState::OUT_OF_MEMORY => {
             StatusCode::SERVICE_UNAVAILABLE
         }
-        // What was asked for was there once: changes or rows of the past.
+        // The requested history has expired.
         SqlState("72000") => StatusCode::GONE,
         SqlState::DISK_FULL => StatusCode::INSUFFICIENT_STORAGE,
         _ => match error.kind() {

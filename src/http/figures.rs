@@ -1,4 +1,4 @@
-//! `GET /metrics`: what the process has counted, and what the numbers of jobs stand for.
+//! `GET /metrics`: process and job metrics in the Prometheus text format.
 
 use crate::app::App;
 use actix_web::{HttpResponse, web};
@@ -10,9 +10,9 @@ use std::collections::HashMap;
 use std::fmt::Write;
 use std::fs;
 
-/// Labels that hold the number of a job.
+/// Labels whose value is a job ID.
 const LABELS: [&str; 2] = ["job=\"", "relation=\""];
-/// Of a second, in `/proc`.
+/// The unit of times in `/proc`.
 const TICKS: f64 = 100.0;
 
 /// `GET /metrics`, for Prometheus.
@@ -34,8 +34,8 @@ pub(crate) async fn metrics(app: web::Data<App>) -> HttpResponse {
     HttpResponse::Ok().content_type("text/plain; version=0.0.4; charset=utf-8").body(text)
 }
 
-/// Each job's metrics with its name: Prometheus has a label `job` of its own, and people know names. Without those of jobs that were dropped, and of levels of the store
-/// that are empty: the process has them to its end.
+/// Adds a `name` label to each job's metrics, because Prometheus has its own `job` label and IDs are hard to read.
+/// Omits the series of dropped jobs and empty store levels, which stay registered until the process exits.
 fn with_names(text: &str, names: &HashMap<String, String>) -> String {
     let is_empty_level = |line: &str| line.ends_with("\"} 0\n") && line.contains("{level=\"") && !line.contains("{level=\"0\"");
     let mut out = String::with_capacity(text.len() * 5 / 4);
@@ -47,7 +47,7 @@ fn with_names(text: &str, names: &HashMap<String, String>) -> String {
             Some((at, end)) => {
                 if let Some(name) = names.get(&line[at..end]) {
                     out.push_str(&line[..=end]);
-                    // Writing into a text does not fail.
+                    // Writing to a `String` cannot fail.
                     let _ = write!(out, ",name=\"{name}\"");
                     out.push_str(&line[end + 1..]);
                 }
@@ -71,7 +71,7 @@ impl Family {
         if samples.is_empty() {
             return;
         }
-        // Writing into a text does not fail.
+        // Writing to a `String` cannot fail.
         let _ = write!(out, "# HELP {name} {help}\n# TYPE {name} {kind}\n");
         for (labels, value) in samples {
             let labels = if labels.is_empty() { String::new() } else { format!("{{{labels}}}") };
@@ -146,10 +146,10 @@ fn watermarks(catalog: &Catalog, rows: &[WatermarkRow]) -> Vec<Family> {
     ]
 }
 
-/// What Prometheus expects of every process, where the system tells it.
+/// The standard `process_*` metrics, if `/proc` is available.
 fn process() -> Option<Vec<Family>> {
     let stat = fs::read_to_string("/proc/self/stat").ok()?;
-    // The name may hold anything, and ends with the last bracket.
+    // The command name may contain any character; it ends at the last parenthesis.
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
     let field = |number: usize| fields.get(number - 3).and_then(|text| text.parse::<f64>().ok());
     let status = fs::read_to_string("/proc/self/status").ok()?;

@@ -1,4 +1,4 @@
-//! Answers with rows in the format that the client accepts: JSON put together in memory, NDJSON, CSV and Arrow streamed.
+//! Response formats for rows. JSON is buffered in memory; NDJSON, CSV and Arrow are streamed.
 
 use crate::app::Slot;
 use crate::failure::Failure;
@@ -18,7 +18,6 @@ use serde::Deserialize;
 use serde_json::json;
 use tokio::sync::mpsc;
 
-/// Parts of an answer that may wait for the client.
 const PARTS: usize = 4;
 
 /// How rows are written.
@@ -31,7 +30,7 @@ pub(crate) enum Format {
 }
 
 impl Format {
-    /// The first format of `Accept` that we have; JSON without one.
+    /// The first supported format in `Accept`; JSON by default.
     pub(crate) fn of(request: &HttpRequest) -> Result<Self, Failure> {
         match request.headers().get(ACCEPT) {
             None => Ok(Format::Json),
@@ -80,7 +79,7 @@ fn csv_options(media_type: &str) -> Result<CsvWriter, Failure> {
     }
 }
 
-/// How rows stand in a JSON answer.
+/// The layout of rows in a JSON response.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Shape {
@@ -89,7 +88,7 @@ pub(crate) enum Shape {
     Objects,
 }
 
-/// A JSON answer, paid for until it is sent.
+/// A JSON response, charged to the client's memory until it is sent.
 pub(crate) struct Answer {
     pub(crate) json: Vec<u8>,
     held: Charge,
@@ -100,7 +99,7 @@ impl Answer {
         Answer { json: vec![], held: account.charge() }
     }
 
-    /// One more field at the end.
+    /// Appends a field.
     pub(crate) fn add(&mut self, name: &str, value: &str) {
         self.json.pop();
         self.json.extend_from_slice(format!(",\"{name}\":{}}}", json!(value)).as_bytes());
@@ -117,7 +116,7 @@ impl AsRef<[u8]> for Answer {
     }
 }
 
-/// Reads all rows of a result into an answer of at most so many bytes: `{"tag","columns","rows","epoch"}`, and a list of notices if there are some.
+/// Serializes a result as `{"tag","columns","rows","epoch"}`, plus any notices. Fails above `max_bytes`.
 pub(crate) async fn result_json(outcome: Outcome, shape: Shape, max_bytes: usize, answer: &mut Answer) -> Result<(), Failure> {
     let Outcome { tag, schema, mut rows, epoch, notices, .. } = outcome;
     let mut body = vec![];
@@ -136,7 +135,7 @@ pub(crate) async fn result_json(outcome: Outcome, shape: Shape, max_bytes: usize
             sent += 1;
         }
         let size = answer.json.len() + body.len();
-        // Both are there at the end.
+        // Two copies exist at the end.
         answer.held.resize((2 * size).max(answer.held.bytes()))?;
         if size > max_bytes {
             let error = Error::user(SqlState::LIMIT_EXCEEDED, format!("the result is larger than {max_bytes} bytes of JSON"));
@@ -175,8 +174,8 @@ fn header_text(message: &str) -> String {
     message.bytes().map(|byte| if is_plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") }).collect()
 }
 
-/// A streamed answer. The first batch is awaited here, so that an early error has its status; a later one ends the answer: as a last line
-/// `{"error":..}` in NDJSON, by breaking off the connection in CSV and Arrow. The session lives as long as the rows.
+/// Starts a streamed response. The first batch is awaited here, so that an early error sets the status. A later error adds a final
+/// `{"error":..}` line in NDJSON and aborts the connection in CSV and Arrow. The session lives as long as the stream.
 pub(crate) async fn stream(format: Format, outcome: Outcome, session: Session, slot: Slot) -> Result<Streamed, Failure> {
     let Outcome { schema, mut rows, epoch, notices, .. } = outcome;
     let schema = schema.unwrap_or_else(|| std::sync::Arc::new(arrow::datatypes::Schema::empty()));
@@ -196,7 +195,6 @@ pub(crate) async fn stream(format: Format, outcome: Outcome, session: Session, s
     Ok(Streamed { format, epoch, notices, parts, task })
 }
 
-/// An answer whose rows are on their way.
 pub(crate) struct Streamed {
     format: Format,
     pub(crate) epoch: Option<Epoch>,
@@ -247,7 +245,7 @@ async fn send_rows(
             None => encoder.finish()?,
         }
         let part = encoder.take();
-        // The receiver is gone when the client is: nobody wants more.
+        // A closed channel means that the client disconnected.
         if (!part.is_empty() && parts.send(Ok(part.into())).await.is_err()) || encoder.finished {
             return Ok(());
         }

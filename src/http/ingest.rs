@@ -1,4 +1,4 @@
-//! `POST /v1/tables/{name}/rows`: rows into a table, all of them or none, answered when they are durable.
+//! `POST /v1/tables/{name}/rows`: inserts rows atomically and responds when they are durable.
 
 use crate::app::App;
 use crate::description::Inserted;
@@ -59,7 +59,7 @@ pub(crate) async fn post(
     Ok(response.json(told))
 }
 
-/// What the client calls its request, to send it again if it hears no answer. Some put it in quotes, as the standard's draft does.
+/// The `Idempotency-Key` header. Some clients quote it, as the IETF draft does.
 fn key(request: &HttpRequest) -> Result<Option<String>, Failure> {
     let Some(value) = request.headers().get("idempotency-key") else { return Ok(None) };
     let key = value.to_str().map_err(|_| Failure::bad_request("the Idempotency-Key is not ASCII"))?;

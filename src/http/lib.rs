@@ -1,8 +1,9 @@
 //! HTTP: SQL, DDL resources, rows, ingestion, status, metrics, health and the console, as docs/rest.md describes them.
 //!
-//! Reading order: [`server`] (threads, limits, start and stop), `app` (what handlers share: admission, deadlines), `routes` (which path does what),
-//! `failure` (errors as status and JSON), `format` and `json` (answers), `sql`, `resources`, `rows`, `changes` (feeds), `ingest`, `body` and `arrow_stream` (rows of requests), `versions` (ETag), `description` (OpenAPI), `status`.
-//! This crate knows nothing of engines: everything goes through a session, as over the Postgres wire. It is the sole home of actix-web.
+//! Reading order: [`server`] (threads, limits, start and stop), `app` (admission, deadlines), `routes`, `failure` (error responses),
+//! `format` (row responses), `sql`, `resources`, `rows`, `changes` (feeds), `ingest`, `body` and `arrow_stream` (request decoding),
+//! `etag`, `openapi`, `status`.
+//! Requests reach the engines through a session, as on the PostgreSQL protocol. Only this crate depends on actix-web.
 
 mod app;
 mod arrow_answer;

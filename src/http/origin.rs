@@ -1,8 +1,7 @@
-//! Who may ask: programs, and pages that this server has sent. No page of another site.
+//! Protection against cross-site requests and DNS rebinding.
 //!
-//! Such a page can send requests from its reader's machine, embed the answers as scripts, pictures or frames, or give its own name the address of this server
-//! (DNS rebinding), which to a browser makes the two one site. A browser says from where a request comes; and a name of the Internet that was not configured is not
-//! this server's.
+//! A foreign page can send requests from its visitor's machine, embed the responses, or point its own domain at this server to appear
+//! same-origin. So the origin that a browser reports is checked, and public host names are rejected unless they are configured.
 
 use crate::app::App;
 use crate::failure::Failure;
@@ -18,10 +17,10 @@ use actix_web::{HttpResponse, ResponseError, web};
 use eddyline_types::{Error, SqlState};
 use std::net::IpAddr;
 
-/// Asked for by machines that know the server by any name, and they say nothing of what is in it.
+/// Exempt from the host check: monitors may use any host name, and these paths return no table data.
 pub(crate) const FOR_MACHINES: [&str; 3] = ["/healthz", "/readyz", "/metrics"];
 
-/// Refuses requests of other sites' pages.
+/// Rejects cross-site requests.
 pub(crate) async fn guard(
     request: ServiceRequest,
     next: Next<impl MessageBody + 'static>,
@@ -47,7 +46,7 @@ pub(crate) async fn guard(
     Ok(response)
 }
 
-/// What pages of other sites may do that are let in. They prove who asks as programs do, with a header.
+/// Sent to allowed origins, which authenticate with a header like any other client.
 const FOR_OTHER_SITES: [(HeaderName, &str); 5] = [
     (ACCESS_CONTROL_ALLOW_METHODS, "GET, HEAD, POST, DELETE"),
     (ACCESS_CONTROL_ALLOW_HEADERS, "authorization, content-type, accept, idempotency-key, if-none-match, last-event-id, prefer"),
@@ -56,7 +55,7 @@ const FOR_OTHER_SITES: [(HeaderName, &str); 5] = [
     (CROSS_ORIGIN_RESOURCE_POLICY, "cross-origin"),
 ];
 
-/// What browsers are told with every answer: not to show it in frames, not to guess its type, and not to give it to other sites.
+/// Security headers for every response: no framing, no MIME sniffing, no cross-origin embedding.
 pub(crate) fn headers() -> DefaultHeaders {
     DefaultHeaders::new()
         .add(("X-Frame-Options", "DENY"))
@@ -94,7 +93,7 @@ fn check(request: &ServiceRequest, hosts: &[String], is_known_site: bool) -> Res
     Ok(())
 }
 
-/// Whether it can only be this server that was meant. An address cannot be made to point elsewhere, nor can a name without a dot, which is one of the local network.
+/// Whether a host is safe from DNS rebinding, such as a configured name, an IP address or a local name without a dot.
 fn is_ours(host: &str, hosts: &[String]) -> bool {
     let name = without_port(host);
     let is_address = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();

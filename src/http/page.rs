@@ -1,7 +1,7 @@
-//! A page of a relation's rows: which ones, in which order, and where the page before it has ended.
+//! Filtering, ordering and keyset pagination of a relation's rows.
 //!
-//! That place is the last row's values in the columns of the order, so rows that came or went meanwhile shift nothing. Where these do not tell all rows apart, it
-//! also says how many rows with the same values were given.
+//! A page token holds the sort key of the last row, so concurrent inserts and deletes do not shift pages. If the sort key is not unique,
+//! the token also counts the returned rows with that key.
 
 use crate::failure::Failure;
 use crate::format::Shape;
@@ -22,11 +22,11 @@ use std::sync::Arc;
 
 /// Rows of a JSON answer without a `limit`.
 const DEFAULT_LIMIT: u64 = 1000;
-/// Comparisons, as `?column[name]=value` says them.
+/// The operators of `?column[name]=value`.
 const COMPARISONS: [(&str, &str); 8] =
     [("eq", "="), ("ne", "<>"), ("lt", "<"), ("lte", "<="), ("gt", ">"), ("gte", ">="), ("like", "LIKE"), ("ilike", "ILIKE")];
 
-/// What a query string asks for.
+/// A parsed query string.
 #[derive(Debug)]
 pub(crate) struct Page {
     pub(crate) shape: Shape,
@@ -37,9 +37,9 @@ pub(crate) struct Page {
     filters: Vec<String>,
     parameters: Vec<Option<String>>,
     order: Vec<Order>,
-    /// The order tells all rows apart.
+    /// The sort key is unique.
     is_unique: bool,
-    /// The rows are to be in order: somebody asked for that, or there are more of them than a page has.
+    /// Sorting is needed: the client asked for it, or the rows exceed one page.
     is_ordered: bool,
     after: Option<Place>,
 }
@@ -50,18 +50,18 @@ struct Order {
     descending: bool,
 }
 
-/// Where a page has ended.
+/// The position after a page's last row.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Place {
-    /// As `order` says it.
+    /// In the syntax of the `order` parameter.
     order: String,
-    /// Of the last row.
+    /// The sort key of the last row.
     values: Vec<Option<String>>,
-    /// Rows with these values that were given.
+    /// Number of rows already returned with this sort key.
     same: u64,
 }
 
-/// What came of a page: known when its rows have been read.
+/// Filled in while a page's rows are read.
 #[derive(Default)]
 struct End {
     given: u64,
@@ -70,7 +70,7 @@ struct End {
 }
 
 impl Place {
-    /// As clients pass it on.
+    /// Encodes the token for clients.
     pub(crate) fn text(&self) -> String {
         BASE64.encode(serde_json::to_vec(self).unwrap_or_default())
     }
@@ -81,7 +81,7 @@ impl Place {
 }
 
 impl Page {
-    /// `limited`: the answer is put together in memory.
+    /// `limited`: the response is buffered in memory.
     pub(crate) fn new(relation: &Relation, query: &str, limited: bool) -> Result<Self, Failure> {
         let mut pairs = query::pairs(query)?;
         if query::take(&mut pairs, "as_of")?.is_some() {
@@ -197,7 +197,7 @@ impl Page {
         (format!("SELECT {} FROM {}{conditions}{end}", shown.join(", "), name.quoted()), parameters)
     }
 
-    /// What comes behind a row with these values; those with the same ones, too, if there may be several. NULL is greater than everything, as in Postgres.
+    /// The predicate for rows after a token, including ties if the sort key is not unique. NULL sorts last, as in PostgreSQL.
     fn behind(&self, place: &Place, parameters: &mut Vec<Option<String>>) -> String {
         let mut same: Vec<String> = vec![];
         let mut ways: Vec<String> = vec![];
@@ -224,7 +224,7 @@ impl Page {
         if ways.is_empty() { "false".into() } else { format!("({})", ways.join(" OR ")) }
     }
 
-    /// The outcome without the row and the columns that were not asked for, and how it ended.
+    /// Removes the look-ahead row and the extra columns, and records the page's end.
     fn cut(&self, outcome: Outcome, end: &Arc<Mutex<End>>) -> Result<Outcome, Error> {
         let (width, limit, end) = (self.columns.len(), self.limit.unwrap_or(u64::MAX), end.clone());
         let shown: Vec<usize> = (0..width).collect();
@@ -249,7 +249,7 @@ impl Page {
         Ok(Outcome { schema: schema.or_else(|| Some(Arc::new(Schema::empty()))), rows: outcome.rows.map(cut).boxed(), ..outcome })
     }
 
-    /// Prepares an outcome for its answer; the second part tells the place to go on from when the rows have been read.
+    /// Trims a result to the page. Call the returned function after reading the rows to get the next page.
     pub(crate) fn take(&self, outcome: Outcome) -> Result<(Outcome, impl FnOnce() -> Next + use<>), Error> {
         let place = self.after.clone().unwrap_or_default();
         let end = Arc::new(Mutex::new(End { place, ..End::default() }));
@@ -266,7 +266,7 @@ impl Page {
         Ok((outcome, next))
     }
 
-    /// From now on the rows are in order.
+    /// Enables sorting.
     pub(crate) fn put_in_order(&mut self) {
         self.is_ordered = true;
     }
@@ -275,12 +275,12 @@ impl Page {
 /// What follows a page.
 pub(crate) enum Next {
     Nothing,
-    /// More rows: they have to be read once more, in an order in which one can go on.
+    /// There are more rows, so the query must be repeated with sorting to get a token.
     InOrder,
     At(Place),
 }
 
-/// The columns that rows are ordered by, and whether they tell all of them apart: what was asked for, and then the key, or else everything that has an order.
+/// The sort key, and whether it is unique: the requested columns, then the primary key or else all sortable columns.
 fn order(relation: &Relation, asked: &[String]) -> (Vec<Order>, bool) {
     let mut all: Vec<Order> = vec![];
     let mut add = |column: &str, descending| {
@@ -289,7 +289,7 @@ fn order(relation: &Relation, asked: &[String]) -> (Vec<Order>, bool) {
         }
     };
     for name in asked {
-        // A column may be called so, too.
+        // The whole text may itself be a column name.
         let is_column = relation.columns.iter().any(|c| c.name == *name && !c.hidden);
         match name.strip_prefix('-') {
             Some(column) if !is_column => add(column, true),

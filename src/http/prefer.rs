@@ -1,4 +1,4 @@
-//! `Prefer`: how a client likes its answer. What is followed is told in `Preference-Applied`; what is not known is left out, as the standard (RFC 7240) wants.
+//! The `Prefer` header (RFC 7240). Honored preferences are listed in `Preference-Applied`; unknown ones are ignored.
 
 use actix_web::http::header::{HeaderName, HeaderValue};
 use actix_web::{HttpRequest, HttpResponse};
@@ -6,18 +6,18 @@ use actix_web::{HttpRequest, HttpResponse};
 static PREFER: HeaderName = HeaderName::from_static("prefer");
 static APPLIED: HeaderName = HeaderName::from_static("preference-applied");
 
-/// `return=minimal`: no body in the answer.
+/// Omit the response body.
 pub(crate) const MINIMAL: &str = "return=minimal";
-/// `respond-async`: an answer before all is done.
+/// Respond before the work is complete.
 pub(crate) const ASYNC: &str = "respond-async";
 
-/// Whether a request says it.
+/// Whether a request states a preference.
 pub(crate) fn has(request: &HttpRequest, preference: &str) -> bool {
     let values = request.headers().get_all(&PREFER).filter_map(|value| value.to_str().ok());
     values.flat_map(|value| value.split([',', ';'])).any(|one| one.replace([' ', '"'], "").eq_ignore_ascii_case(preference))
 }
 
-/// Tells what was followed.
+/// Adds a preference to `Preference-Applied`.
 pub(crate) fn applied(response: &mut HttpResponse, preference: &'static str) {
     response.headers_mut().append(APPLIED.clone(), HeaderValue::from_static(preference));
 }

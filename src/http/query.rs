@@ -1,4 +1,4 @@
-//! Pieces of requests and of the SQL made from them: query strings, identifiers, JSON bodies.
+//! Helpers that parse query strings and JSON bodies, and quote SQL.
 
 use crate::failure::Failure;
 use actix_web::web;
@@ -10,7 +10,7 @@ use std::borrow::Cow;
 
 /// Name and value pairs of the query string, decoded, in order.
 pub(crate) fn pairs(query: &str) -> Result<Vec<(String, String)>, Failure> {
-    // The decoder would replace what is no UTF-8.
+    // The decoder would silently replace invalid UTF-8.
     let byte = |part: &str| part.get(..2).and_then(|digits| u8::from_str_radix(digits, 16).ok());
     let decoded = query.split('%').skip(1).flat_map(|part| byte(part).into_iter().chain(part.bytes().skip(2)));
     if String::from_utf8(decoded.collect()).is_err() {
@@ -21,7 +21,7 @@ pub(crate) fn pairs(query: &str) -> Result<Vec<(String, String)>, Failure> {
         .map_err(|e| Failure::bad_request(format!("the query string cannot be read: {e}")))
 }
 
-/// Takes a pair out; a second one of the same name is an error.
+/// Removes and returns a parameter. A duplicate is an error.
 pub(crate) fn take(pairs: &mut Vec<(String, String)>, name: &str) -> Result<Option<String>, Failure> {
     let Some(at) = pairs.iter().position(|(n, _)| n == name) else { return Ok(None) };
     let (_, value) = pairs.remove(at);
@@ -31,14 +31,14 @@ pub(crate) fn take(pairs: &mut Vec<(String, String)>, name: &str) -> Result<Opti
     Ok(Some(value))
 }
 
-/// Takes a whole number out.
+/// Removes and parses an integer parameter.
 pub(crate) fn take_number(pairs: &mut Vec<(String, String)>, name: &str) -> Result<Option<u64>, Failure> {
     take(pairs, name)?
         .map(|text| text.parse().map_err(|_| Failure::bad_request(format!("parameter \"{name}\" is no whole number: \"{text}\""))))
         .transpose()
 }
 
-/// Takes `true` or `false` out.
+/// Removes and parses a boolean parameter.
 pub(crate) fn take_flag(pairs: &mut Vec<(String, String)>, name: &str) -> Result<bool, Failure> {
     match take(pairs, name)?.as_deref() {
         None | Some("false") => Ok(false),
@@ -47,7 +47,7 @@ pub(crate) fn take_flag(pairs: &mut Vec<(String, String)>, name: &str) -> Result
     }
 }
 
-/// Refuses pairs that nobody took.
+/// Rejects the remaining, unknown parameters.
 pub(crate) fn none_left(pairs: &[(String, String)]) -> Result<(), Failure> {
     match pairs.first() {
         None => Ok(()),
@@ -60,7 +60,7 @@ pub(crate) fn body<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Failure> {
     serde_json::from_slice(bytes).map_err(|e| unreadable(&e))
 }
 
-/// What is wrong with a JSON body.
+/// The error for an invalid JSON body.
 pub(crate) fn unreadable(error: &serde_json::Error) -> Failure {
     let state = if error.is_data() { SqlState::INVALID_PARAMETER_VALUE } else { SqlState::INVALID_TEXT };
     Error::user(state, format!("the request's body is not the JSON that is expected: {error}")).into()
@@ -104,12 +104,12 @@ pub(crate) fn scalar_text(value: &Value) -> Option<String> {
     }
 }
 
-/// A text as the type wants it: a JSON array is an array of Postgres, too.
+/// Converts a JSON array to a PostgreSQL array literal if the type is an array.
 pub(crate) fn for_type<'a>(data_type: &DataType, text: &'a str) -> Cow<'a, str> {
     if !matches!(data_type, DataType::List(_)) || !text.starts_with('[') {
         return Cow::Borrowed(text);
     }
-    // Postgres' own form may begin so, too: `[2:3]={a,b}`.
+    // A PostgreSQL literal can also start with a bracket: `[2:3]={a,b}`.
     serde_json::from_str::<Vec<Value>>(text).map_or(Cow::Borrowed(text), |items| Cow::Owned(array_text(&items)))
 }
 

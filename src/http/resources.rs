@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use utoipa::ToSchema;
 
-/// What a path segment under `/v1` lists.
+/// The collection that a path segment under `/v1` names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Family {
     Sources,
@@ -69,22 +69,22 @@ pub(crate) struct Description {
     name: String,
     kind: &'static str,
     columns: Vec<DescribedColumn>,
-    /// Columns of the primary key; of a view: those that tell its rows apart.
+    /// Primary key columns; for a view, the columns that identify a row.
     key: Vec<String>,
     append_only: bool,
-    /// Names of what it reads.
+    /// Names of the relations that it reads.
     depends_on: Vec<String>,
-    /// The statement that made it.
+    /// The CREATE statement.
     definition: String,
     /// Milliseconds since 1970.
     created_ms: u64,
-    /// `creating`, `running` or `quarantined`, for what has a job.
+    /// `creating`, `running` or `quarantined`, if the relation has a job.
     #[serde(skip_serializing_if = "Option::is_none")]
     status: Option<&'static str>,
     /// Why it is quarantined.
     #[serde(skip_serializing_if = "Option::is_none")]
     reason: Option<String>,
-    /// The newest epoch that can be read, and that survives a crash.
+    /// The newest readable epoch.
     #[serde(skip_serializing_if = "Option::is_none")]
     visible_epoch: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -140,7 +140,7 @@ pub(crate) async fn list(request: HttpRequest, path: web::Path<String>, app: web
     Ok(HttpResponse::Ok().json(json!({ path.as_str(): all })))
 }
 
-/// A relation that may still be filled.
+/// Finds a relation, even during its backfill.
 fn find_any<'c>(catalog: &'c Catalog, name: &str) -> Option<&'c std::sync::Arc<Relation>> {
     let RelationName { schema, name } = RelationName::parse(name);
     catalog.find_any(&schema, &name)
@@ -188,7 +188,7 @@ pub(crate) async fn delete(request: HttpRequest, path: web::Path<(String, String
     Ok(HttpResponse::NoContent().finish())
 }
 
-/// The body of a creation; which fields are wanted depends on the family.
+/// The definition of a new relation. The required fields depend on its kind.
 #[derive(Debug, Default, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Creation {
@@ -346,7 +346,7 @@ pub(crate) async fn create(
     let mut response = match find_any(&catalog, &creation.name) {
         _ if is_short => response.finish(),
         Some(relation) => response.json(describe(&app, &request, &catalog, relation)),
-        // Dropped again by somebody else in the meantime.
+        // Dropped concurrently.
         None => response.json(json!({ "name": creation.name })),
     };
     for (preference, is_followed) in [(prefer::ASYNC, in_background), (prefer::MINIMAL, is_short)] {
@@ -357,7 +357,7 @@ pub(crate) async fn create(
     Ok(response)
 }
 
-/// Runs a statement of ours. Positions of errors are told within the user's part, which begins after so many characters.
+/// Runs a generated statement. Error positions are made relative to the user's query, which starts at character `begins`.
 async fn execute(app: &App, request: &HttpRequest, sql: String, begins: usize, settings: Vec<(String, String)>) -> Result<(), Failure> {
     let slot = app.admit().await?;
     let mut session = app.session(request, None, settings)?;

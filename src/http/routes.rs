@@ -1,4 +1,4 @@
-//! Which path does what, and the metrics of all requests.
+//! The route table and request metrics.
 
 use crate::failure::Failure;
 use crate::{changes, description, figures, ingest, resources, rows, sql, status, webhooks};
@@ -11,7 +11,7 @@ use actix_web::{FromRequest, Handler, HttpRequest, HttpResponse, Resource, Respo
 use eddyline_env::clock;
 use eddyline_types::Error;
 
-/// All routes. What is more special comes first.
+/// Registers all routes, the most specific first.
 pub(crate) fn configure(config: &mut web::ServiceConfig) {
     config
         .service(read("/", status::console))
@@ -44,7 +44,7 @@ pub(crate) fn configure(config: &mut web::ServiceConfig) {
         .service(read("/v1/{family}", resources::list).route(web::post().to(resources::create)).default_service(others("GET, HEAD, POST")));
 }
 
-/// A path that can be read.
+/// A GET route.
 fn read<F, Args>(path: &'static str, handler: F) -> Resource
 where
     F: Handler<Args>,
@@ -54,7 +54,7 @@ where
     web::resource(path).route(web::get().to(handler.clone())).route(web::head().to(handler)).default_service(others("GET, HEAD"))
 }
 
-/// A path that takes something.
+/// A POST route.
 fn post<F, Args>(path: &'static str, handler: F) -> Resource
 where
     F: Handler<Args>,
@@ -64,7 +64,7 @@ where
     web::resource(path).route(web::post().to(handler)).default_service(others("POST"))
 }
 
-/// Other methods than those that a path takes: who asks with OPTIONS is told which they are.
+/// The fallback for other methods. OPTIONS returns the allowed ones.
 fn others(allowed: &'static str) -> Route {
     web::to(move |request: HttpRequest| async move {
         let mut response = match *request.method() {
@@ -84,12 +84,12 @@ pub(crate) async fn unknown(request: HttpRequest) -> Result<HttpResponse, Failur
     Err(Failure::not_found(format!("there is nothing at {}; see /openapi.json", request.path())))
 }
 
-/// What HTTP says of every answer: HEAD ends after the headers, HTTP/1.0 has no chunks, and a cache must know that answers may be compressed.
+/// Fixes response framing: no body for HEAD, no chunked encoding for HTTP/1.0, and `Vary` for compression.
 pub(crate) async fn frame(
     request: ServiceRequest,
     next: Next<impl MessageBody + 'static>,
 ) -> Result<ServiceResponse<BoxBody>, actix_web::Error> {
-    // Nor does the library write chunks in answer to a WebSocket's request.
+    // actix does not use chunked encoding in response to a WebSocket request either.
     let is_socket = request.headers().get(UPGRADE).is_some_and(|to| to.as_bytes().eq_ignore_ascii_case(b"websocket"));
     let (is_head, has_no_chunks) = (request.method() == Method::HEAD, request.version() < Version::HTTP_11 || is_socket);
     Ok(next.call(request).await?.map_body(|head, body| {

@@ -24,7 +24,7 @@ use serde_json::{Value, json};
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// Keys of one lookup.
+/// Maximum keys per lookup.
 const MAX_KEYS: usize = 1000;
 
 /// The relation of a path.
@@ -36,7 +36,7 @@ pub(crate) fn find(catalog: &Catalog, name: &str) -> Result<Arc<Relation>, Failu
         .ok_or_else(|| Error::user(SqlState::UNDEFINED_TABLE, format!("relation \"{name}\" does not exist")).into())
 }
 
-/// `GET /v1/views/{name}/rows?col=value&n[gt]=5&order=-n&columns=a,b&limit=10`, and what comes behind it with `after`.
+/// `GET /v1/views/{name}/rows?col=value&n[gt]=5&order=-n&columns=a,b&limit=10`; `after` selects the next page.
 #[utoipa::path(get, path = "/v1/{views|tables}/{name}/rows", operation_id = "get*Rows", summary = "Rows of a *; other parameters are filters", description = "", params(
     ("columns" = Option<String>, Query, description = "Columns that are shown, separated by commas; all without it"),
     ("order" = Option<String>, Query, description = "Columns that rows are ordered by, separated by commas; -name: the greatest first"),
@@ -103,7 +103,7 @@ pub(crate) async fn get(request: HttpRequest, path: web::Path<String>, app: web:
     Ok(response)
 }
 
-/// Where the next page is.
+/// The `Link` header for the next page.
 fn link(request: &HttpRequest, next: &str) -> Option<HeaderValue> {
     let others = request.query_string().split('&').filter(|pair| !pair.is_empty() && !pair.starts_with("after="));
     let query: Vec<&str> = others.collect();
@@ -170,7 +170,7 @@ pub(crate) async fn lookup(
     Ok(HttpResponse::Ok().content_type("application/json").body(answer.await?))
 }
 
-/// Columns of a relation by their names; `None`: all that can be seen.
+/// Resolves column names; `None` means all visible columns.
 fn positions(relation: &Relation, names: Option<&[String]>) -> Result<Vec<usize>, Failure> {
     let seen = relation.columns.iter().enumerate().filter(|(_, column)| !column.hidden);
     let seen: Vec<(usize, &str)> = seen.map(|(i, column)| (i, column.name.as_str())).collect();
@@ -185,7 +185,7 @@ fn key_values(relation: &Relation, at: usize, texts: &[Option<&str>]) -> Result<
     Ok(parse_column(&column.data_type, texts).map_err(|e| e.context(format_args!("key column \"{}\"", column.name)))?)
 }
 
-/// The lookup of a relation whose rows are kept by its key: one read for all.
+/// Looks up all keys in one read. The relation must be stored by its key.
 async fn find_all(app: &App, request: &HttpRequest, relation: Arc<Relation>, asked: LookupRequest) -> Result<HttpResponse, Failure> {
     check_keys(&relation, &asked)?;
     let columns = positions(&relation, asked.columns.as_deref())?;
@@ -220,7 +220,7 @@ async fn find_all(app: &App, request: &HttpRequest, relation: Arc<Relation>, ask
     Ok(HttpResponse::Ok().content_type("application/json").body(answer.await?))
 }
 
-/// The row of one key, if that is all that a page asks for.
+/// Fast path for a page request that selects a single key.
 async fn find_one(
     app: &App,
     request: &HttpRequest,
@@ -282,7 +282,7 @@ fn check_keys(relation: &Relation, asked: &LookupRequest) -> Result<(), Failure>
     }
 }
 
-/// Keys of a lookup, in the texts that results will show.
+/// The keys of a lookup, in canonical text form.
 struct Lookup {
     key_columns: Vec<String>,
     width: usize,
@@ -313,7 +313,7 @@ impl Lookup {
             let shown = TextColumn::new(array.as_ref());
             let mut distinct = std::collections::BTreeSet::new();
             for (n, text) in texts.into_iter().enumerate() {
-                // A NULL matches no row: its key is made one that no row has.
+                // NULL matches no row, so encode it as invalid UTF-8.
                 let canonical = if text.is_some() { shown.text(n).into_bytes() } else { vec![0xff] };
                 if text.is_some() {
                     distinct.insert(shown.text(n));
@@ -326,7 +326,7 @@ impl Lookup {
         Ok(Lookup { key_columns: key.iter().map(|c| c.name.clone()).collect(), width, keys, values, parameters })
     }
 
-    /// All rows whose key columns are among the values: more than asked if the key has several columns; the rest is left out afterwards.
+    /// A query with one list of values per key column. For a composite key it returns a superset, which is filtered afterwards.
     fn sql(&self, name: &RelationName, columns: Option<&[String]>) -> String {
         let mut next = 0;
         let conditions: Vec<String> = self

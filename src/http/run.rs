@@ -1,4 +1,4 @@
-//! Statements made by handlers: one text with parameters given as texts, run in a session.
+//! Runs SQL with text parameters on behalf of handlers.
 
 use crate::failure::Failure;
 use crate::query::for_type;
@@ -44,7 +44,7 @@ pub(crate) async fn statement_with(
     Ok(outcome)
 }
 
-/// Parameters in the types that the statement wants.
+/// Parses parameters into the statement's types.
 fn bind(session: &Session, prepared: &Prepared, parameters: &[Option<String>]) -> Result<Vec<ArrayRef>, Error> {
     let wanted = prepared.parameters.len();
     if wanted != parameters.len() {

@@ -12,27 +12,27 @@ use std::net::{SocketAddr, TcpListener};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// How long open requests may go on after a stop.
+/// Grace period for open requests at shutdown.
 const STOP_SECONDS: u64 = 5;
 
-/// Bounds of what clients may use.
+/// Limits and allowed hosts of the HTTP server.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Requests that work at a time; more wait [`Options::admission_wait`] and then get 53300.
+    /// Maximum concurrent requests. Further ones wait for `admission_wait` and then fail with 53300.
     pub max_requests: usize,
-    /// How long a request waits for its turn.
+    /// How long a request waits for admission.
     pub admission_wait: Duration,
-    /// Connections at a time, for each of the two workers.
+    /// Maximum connections for each of the two workers.
     pub max_connections: usize,
-    /// How long a request may work until its first answer byte.
+    /// Maximum time to the first response byte.
     pub deadline: Duration,
-    /// Bytes of a request's body.
+    /// Maximum size of a request body.
     pub max_body_bytes: usize,
-    /// Names of the Internet under which this server is called.
+    /// Public host names that are accepted in `Host`.
     pub hosts: Vec<String>,
-    /// Other sites whose pages may use this server, as `https://app.example.com`.
+    /// Allowed CORS origins, such as `https://app.example.com`.
     pub origins: Vec<String>,
-    /// Bytes of a JSON answer, which is put together in memory; other formats are streamed.
+    /// Maximum size of a JSON response, which is buffered. Other formats are streamed.
     pub max_json_bytes: usize,
 }
 
@@ -77,7 +77,7 @@ pub async fn serve_with(address: SocketAddr, frontend: Frontend, options: Option
         actix_web::rt::System::new().block_on(async move {
             match listen(listener, frontend, options) {
                 Ok(server) => {
-                    // The receiver waits; if it is gone, nobody wants the server.
+                    // Fails only if the caller was cancelled.
                     let _ = started.send(Ok(server.handle()));
                     if let Err(error) = server.await {
                         tracing::error!(%error, "the HTTP server ended");
@@ -113,7 +113,7 @@ fn listen(listener: TcpListener, frontend: Frontend, options: Options) -> std::i
         .workers(2)
         .max_connections(options.max_connections)
         .client_request_timeout(Duration::from_secs(15))
-        // Who says no more has left, and nobody wants his answer.
+        // Treat a half-closed connection as a disconnect.
         .h1_allow_half_closed(false)
         .keep_alive(Duration::from_secs(75))
         .shutdown_timeout(STOP_SECONDS)
@@ -126,7 +126,7 @@ fn listen(listener: TcpListener, frontend: Frontend, options: Options) -> std::i
 }
 
 impl Server {
-    /// Where it listens; the port is the real one if 0 was asked for.
+    /// The bound address, with the assigned port if 0 was requested.
     pub fn address(&self) -> SocketAddr {
         self.address
     }

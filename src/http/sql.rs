@@ -13,7 +13,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 use utoipa::ToSchema;
 
-/// The body.
+/// Statements to run, with their parameters and settings.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct SqlRequest {
@@ -27,14 +27,14 @@ pub(crate) struct SqlRequest {
     shape: Shape,
 }
 
-/// The answer.
+/// One result per statement.
 #[derive(ToSchema)]
 #[expect(dead_code, reason = "only described: it is written row by row")]
 struct Results {
     results: Vec<StatementResult>,
 }
 
-/// Runs the statements one after another; the first error ends them, what ran before stays done.
+/// Runs the statements in order and stops at the first error. Earlier statements are not rolled back.
 #[utoipa::path(post, path = "/v1/sql", operation_id = "runSql", summary = "Run statements", description = "", request_body(content((SqlRequest = "application/json"), (String = "text/plain"))), responses((status = 200, description = "A result for each statement; in the streamed formats the rows of the last one", content((Results = "application/json"), (String = "application/x-ndjson"), (String = "text/csv"), (String = "application/vnd.apache.arrow.stream")))))]
 pub(crate) async fn post(request: HttpRequest, payload: web::Payload, app: web::Data<App>) -> Result<HttpResponse, Failure> {
     let format = Format::of(&request)?;

@@ -1,4 +1,4 @@
-//! What runs and how far it is: jobs, graph, cluster, errors, freshness; liveness, readiness, console and API description.
+//! Status endpoints (jobs, graph, cluster, errors, freshness), health checks and the console's files.
 
 use crate::app::App;
 use crate::failure::Failure;
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 /// Rows of `/v1/errors` without a `limit`.
 const DEFAULT_ERRORS: u64 = 100;
 
-/// `GET /healthz`: the process answers.
+/// `GET /healthz`: the liveness probe.
 #[utoipa::path(get, path = "/healthz", operation_id = "isAlive", summary = "The process answers", description = "", responses((status = 200, description = "It does", body = Object)))]
 pub(crate) async fn healthz() -> HttpResponse {
     HttpResponse::Ok().json(json!({ "status": "ok" }))
@@ -46,7 +46,7 @@ pub(crate) async fn readyz(request: HttpRequest, app: web::Data<App>) -> HttpRes
     }
 }
 
-/// What the console is made of, without any tool that would have to build it.
+/// The console's static files, which need no build step.
 const CONSOLE: [(&str, &str); 11] = [
     ("index.html", include_str!("console/index.html")),
     ("style.css", include_str!("console/style.css")),
@@ -83,11 +83,11 @@ fn console_file(name: &str) -> Result<HttpResponse, Failure> {
     response
         .content_type(kind)
         .insert_header(("content-security-policy", "default-src 'self'; img-src 'self' data:; frame-ancestors 'none'"));
-    // Another version of the server has other files under the same names.
+    // File names are not versioned, so browsers must revalidate.
     Ok(response.insert_header(("cache-control", "no-cache")).body(*text))
 }
 
-/// `GET /cluster`: where the page was before it became a part of the console.
+/// `GET /cluster`: redirects to the console.
 pub(crate) async fn cluster_page() -> HttpResponse {
     HttpResponse::Found().insert_header(("location", "/#/cluster")).finish()
 }
@@ -133,7 +133,6 @@ pub(crate) async fn errors(request: HttpRequest, app: web::Data<App>) -> Result<
     let limit = query::take_number(&mut parameters, "limit")?.unwrap_or(DEFAULT_ERRORS);
     let job = match query::take(&mut parameters, "job")? {
         Some(text) if text.parse::<u32>().is_ok() => Some(text),
-        // By its name.
         Some(name) => Some(find(&app.frontend.default_catalog(), &name)?.id.to_string()),
         None => None,
     };

@@ -1,4 +1,4 @@
-//! Who asks: HTTP's own ways to send a name and a password (Basic) or a token (Bearer), once users have passwords.
+//! HTTP Basic and Bearer authentication, required once any user has a password.
 
 use crate::app::App;
 use crate::failure::Failure;
@@ -21,7 +21,7 @@ use std::net::{IpAddr, Ipv4Addr};
 #[derive(Clone)]
 struct User(String);
 
-/// Lets in who proves who he is.
+/// Authenticates a request.
 pub(crate) async fn guard(
     request: ServiceRequest,
     next: Next<impl MessageBody + 'static>,
@@ -52,14 +52,14 @@ pub(crate) async fn guard(
     Ok(next.call(request).await?.map_into_boxed_body())
 }
 
-/// The owner of a table that takes signed webhooks: who sends them proves himself with each, and has no password.
+/// The owner of the table, if the path is a signed webhook. Its sender authenticates by signature instead of a password.
 fn signed(app: &App, path: &str) -> Option<String> {
     let table = find(&app.frontend.default_catalog(), path.strip_prefix("/v1/webhooks/")?).ok()?;
     let has_secret = table.spec.as_ref().is_some_and(eddyline_connect::is_signed_webhook);
     has_secret.then(|| table.owner.clone())
 }
 
-/// The user who was let in.
+/// The authenticated user.
 pub(crate) fn user(request: &HttpRequest) -> String {
     request.extensions().get::<User>().map_or_else(|| ROOT.to_owned(), |user| user.0.clone())
 }

@@ -1,4 +1,4 @@
-//! `ETag`: rows that are kept are the same at the same epoch, as long as the catalog is the same. A client that has them is told so (304).
+//! `ETag` and 304 responses. The epoch and the catalog version identify the contents of a stored relation.
 
 use crate::app::App;
 use crate::failure::Failure;
@@ -7,7 +7,7 @@ use actix_web::{HttpRequest, HttpResponse};
 use eddyline_protocol::Relation;
 use eddyline_types::Epoch;
 
-/// The rows of a relation that a request asks for, by what the catalog says now.
+/// Computes the entity tags of a relation under the current catalog.
 pub(crate) struct Versions {
     catalog: u64,
     is_kept: bool,
@@ -22,19 +22,19 @@ impl Versions {
         format!("\"{}-{epoch}\"", self.catalog)
     }
 
-    /// Tells which version an answer is.
+    /// Sets the `ETag` header.
     pub(crate) fn mark(&self, response: &mut HttpResponse, epoch: Option<Epoch>) {
         let Some(epoch) = epoch.filter(|_| self.is_kept) else { return };
         // Weak: the same rows may be compressed or not.
         if let Ok(tag) = HeaderValue::from_str(&format!("W/{}", self.tag(epoch))) {
             response.headers_mut().insert(ETAG, tag);
             response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("private, no-cache"));
-            // The tag says how new the rows are, not in which format.
+            // The tag does not identify the format.
             response.headers_mut().append(VARY, HeaderValue::from_static("Accept"));
         }
     }
 
-    /// 304 if the client has the rows as they are.
+    /// Returns 304 if the client's copy is current.
     pub(crate) async fn known(&self, app: &App, request: &HttpRequest, relation: &Relation) -> Result<Option<HttpResponse>, Failure> {
         let Some(known) = request.headers().get(IF_NONE_MATCH).and_then(|v| v.to_str().ok()).map(str::to_owned) else { return Ok(None) };
         let slot = app.admit().await?;

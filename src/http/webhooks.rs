@@ -1,4 +1,4 @@
-//! `POST /v1/webhooks/{table}`: requests of other systems as rows of a table, answered when they are durable.
+//! `POST /v1/webhooks/{table}`: inserts webhook payloads and responds when they are durable.
 
 use crate::app::App;
 use crate::description::Inserted;

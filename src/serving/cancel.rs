@@ -19,7 +19,7 @@ pub enum CancelReason {
 }
 
 impl CancelReason {
-    /// As Postgres says it.
+    /// The error, in PostgreSQL's wording.
     pub fn error(self) -> Error {
         match self {
             CancelReason::User => Error::cancelled("canceling statement due to user request"),
@@ -31,7 +31,7 @@ impl CancelReason {
     }
 }
 
-/// A handle that ends a statement. Clones are the same handle.
+/// Cancels a statement. Clones share their state.
 #[derive(Clone, Debug)]
 pub struct Cancel(Arc<watch::Sender<Option<CancelReason>>>);
 
@@ -42,7 +42,7 @@ impl Default for Cancel {
 }
 
 impl Cancel {
-    /// Ends the statement; the first reason counts.
+    /// Cancels the statement. The first reason wins.
     pub fn cancel(&self, reason: CancelReason) {
         self.0.send_if_modified(|slot| {
             let first = slot.is_none();
@@ -58,7 +58,7 @@ impl Cancel {
         *self.0.borrow()
     }
 
-    /// An error if it was set.
+    /// Fails if the statement was cancelled.
     pub fn check(&self) -> Result<()> {
         self.reason().map_or(Ok(()), |r| Err(r.error()))
     }

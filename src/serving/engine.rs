@@ -17,7 +17,7 @@ use eddyline_types::{Error, ObjectId, Result};
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 
-/// Settings, resolved.
+/// Resource limits of the serving engine.
 #[derive(Clone, Debug)]
 pub struct ServingConfig {
     /// Memory of all running queries together, in bytes.
@@ -34,7 +34,7 @@ impl Default for ServingConfig {
     }
 }
 
-/// See the crate's documentation. Cheap to clone.
+/// Runs batch queries and computes DML over store snapshots. Cheap to clone.
 #[derive(Clone)]
 pub struct Serving {
     inner: Arc<Inner>,
@@ -57,24 +57,24 @@ impl Serving {
         let runtime = runtime(&config)?;
         let options = eddyline_expr::registry::session_config().with_target_partitions(config.threads.max(1)).with_batch_size(8192);
         let base = eddyline_expr::registry::session_state().clone();
-        // Views turn scalar subqueries into joins; here they are run first, which sees a second row.
+        // Streaming plans turn scalar subqueries into joins. Here they run first, so a second row is detected.
         let options = options.set_bool("datafusion.optimizer.enable_physical_uncorrelated_scalar_subquery", true);
         // The two plans may disagree on what can be NULL; nothing here depends on it.
         let options = options.set_bool("datafusion.execution.skip_physical_aggregate_schema_check", true);
         let state = SessionStateBuilder::new_from_existing(base).with_config(options).with_runtime_env(runtime).build();
-        let system = SystemSchemas::new(&state, store.clone(), view.clone(), system)?;
+        let system = SystemSchemas::new(store.clone(), view.clone(), system);
         let feeds = Feeds::new(store.clone(), view.clone());
         let states = States::new(state);
         let replicas = Arc::new(Replicas::new(states.memory(), config.memory_bytes / 2));
         Ok(Serving { inner: Arc::new(Inner { store, view, states, locks: RowLocks::default(), feeds, replicas, config, system }) })
     }
 
-    /// Pins what the given relations are read at.
+    /// Pins a read point for the given relations.
     pub fn pin(&self, relations: &[ObjectId], freshness: Freshness) -> Result<ReadPoint> {
         ReadPoint::pin(self.inner.view.as_ref(), &self.inner.store, relations, freshness)
     }
 
-    /// The same with a transaction's catalog.
+    /// Like `pin`, with a transaction's catalog.
     pub fn pin_in(&self, view: &dyn ClusterView, relations: &[ObjectId], freshness: Freshness) -> Result<ReadPoint> {
         ReadPoint::pin(view, &self.inner.store, relations, freshness)
     }
@@ -100,12 +100,12 @@ impl Serving {
         Ok(crate::write::rows::all_rows(self, point, request, self.inner.config.dml_bytes).await?.0)
     }
 
-    /// Where rows are read.
+    /// The state store.
     pub fn store(&self) -> &Store {
         &self.inner.store
     }
 
-    /// Memory for something that a statement needs beside its query.
+    /// A reservation in the query pool for memory that a statement holds outside its plan.
     pub(crate) fn reserve(&self, what: &str) -> MemoryReservation {
         MemoryConsumer::new(what).register(&self.inner.states.memory())
     }
@@ -120,7 +120,7 @@ impl Serving {
         &self.inner.replicas
     }
 
-    /// Who follows what.
+    /// The node's change feeds.
     pub fn feeds(&self) -> &Feeds {
         &self.inner.feeds
     }
@@ -130,7 +130,7 @@ impl Serving {
         &self.inner.system
     }
 
-    /// What exists and how far it is.
+    /// The current catalog and frontiers.
     pub fn view(&self) -> &Arc<dyn ClusterView> {
         &self.inner.view
     }

@@ -1,11 +1,11 @@
-//! Errors on their way through DataFusion's operators and back.
+//! Error conversion to and from DataFusion.
 
 use datafusion::error::DataFusionError;
 use eddyline_types::Error;
 
 pub use eddyline_expr::errors::from_datafusion;
 
-/// Ours as DataFusion's, to travel through its operators; [`from_datafusion`] gives it back unchanged.
+/// Wraps an error for DataFusion. [`from_datafusion`] unwraps it unchanged.
 pub fn into_datafusion(error: Error) -> DataFusionError {
     DataFusionError::External(Box::new(error))
 }

@@ -1,6 +1,6 @@
-//! Joins that can be ended in the middle: a single poll of one may go over billions of pairs.
+//! Makes joins cancellable: a single poll may compare billions of pairs.
 //!
-//! What a join gives goes through an operator that lets others run now and then, and its condition looks whether the statement was cancelled.
+//! A join's output passes through an operator that yields periodically, and its condition checks for cancellation.
 //! The conditions of joins and filters are also evaluated in parts where their intermediate values are large.
 
 use crate::cancel::Cancel;
@@ -23,7 +23,7 @@ use std::fmt::{Display, Formatter};
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-/// See the module's documentation.
+/// Adds yield points and cancellation checks to a plan.
 pub fn interruptible(plan: Arc<dyn ExecutionPlan>, cancel: &Cancel) -> Result<Arc<dyn ExecutionPlan>> {
     let watched = |filter: &JoinFilter| {
         let expr = Watched::new(filter.expression().clone(), cancel);

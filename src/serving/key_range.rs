@@ -31,7 +31,7 @@ struct Edge {
     inclusive: bool,
 }
 
-/// How many columns at the beginning of a table's key the predicate fixes.
+/// Length of the key prefix that the predicate fixes.
 pub fn fixed(desc: &TableDesc, filters: &[Expr]) -> usize {
     let mut constraints: Vec<Constraint> = vec![Constraint::default(); desc.key.len()];
     filters.iter().for_each(|filter| collect(desc, filter, &mut constraints));
@@ -50,7 +50,7 @@ pub fn ranges(desc: &TableDesc, filters: &[Expr], vnodes: std::ops::Range<VNode>
     }
     let points = points(&constraints);
     let width = points.first().map_or(0, Vec::len);
-    // The key column after the fixed ones may be bounded; only in ascending order are its bounds the order of the bytes.
+    // The column after the fixed prefix may have bounds. They match the byte order only if it is ascending.
     let next = constraints.get(width).filter(|_| !desc.key[width].descending);
     let bounds = next.map(|c| (c.lower.clone(), c.upper.clone())).filter(|(l, u)| l.is_some() || u.is_some());
     if width == 0 && bounds.is_none() {
@@ -64,7 +64,7 @@ pub fn ranges(desc: &TableDesc, filters: &[Expr], vnodes: std::ops::Range<VNode>
             Some(_) => continue,
             None => vnodes.clone(),
         };
-        // Without the vnode every one of them must be searched: worth it only if little is read from each.
+        // If the vnode is unknown, all must be searched. That pays only for selective ranges.
         if owners.len() > 1 && width == 0 && !bounds.as_ref().is_some_and(|(l, u)| l.is_some() && u.is_some()) {
             return Ok(vec![vnode_range(vnodes)]);
         }
@@ -176,7 +176,7 @@ fn points(constraints: &[Constraint]) -> Vec<Vec<ScalarValue>> {
     points
 }
 
-/// Adds what one conjunct says; what is not understood adds nothing.
+/// Adds the constraints of one conjunct. Unsupported expressions are ignored.
 fn collect(desc: &TableDesc, filter: &Expr, constraints: &mut [Constraint]) {
     match filter {
         Expr::BinaryExpr(BinaryExpr { left, op: Operator::And, right }) => {
@@ -256,7 +256,7 @@ fn narrow(constraint: &mut Constraint, data_type: &DataType, op: Operator, value
     }
 }
 
-/// The value in the column's type, if it is the same value there.
+/// Casts a value to the column's type if that is lossless.
 fn exact(value: &ScalarValue, data_type: &DataType) -> Option<ScalarValue> {
     if value.data_type() == *data_type {
         return Some(value.clone());

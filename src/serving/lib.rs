@@ -1,9 +1,9 @@
 //! Serving: SELECT over pinned snapshots, point reads, the rows of DML statements, and the system's tables.
 //!
-//! Reading order: [`engine`] (the handle), [`pin`] (which epoch of what is read), [`reader`] (rows of one relation at that epoch),
-//! [`key_range`] (which part of a table a predicate needs), [`provider`] and [`query`] (DataFusion over it), `physical` (our changes to its plans), [`lookup`] (point reads
-//! around DataFusion), [`write`](mod@write) (what writes compute and check), [`feed`] (what commits change, for who follows), [`replicas`] (graphs of vector indexes), [`cancel`], [`failure`], [`system`] (pg_catalog and friends).
-//! This crate knows no SQL text of the user, sends nothing to the actors and waits for no commit: `session` does.
+//! Reading order: [`engine`] (the handle), [`pin`] (read points), [`reader`] (one relation at one epoch), [`key_range`] (scan pruning),
+//! [`provider`] and [`query`] (DataFusion execution), `physical` (plan rewrites), [`lookup`] (point reads), [`write`](mod@write) (DML and
+//! constraints), [`feed`] (change feeds), `vector_index_cache`, [`cancel`], [`failure`], [`system`] (system catalogs).
+//! Handling SQL text, sending writes to the actors and waiting for commits belong to the session crate.
 
 pub mod cancel;
 pub mod direct;

@@ -1,4 +1,4 @@
-//! Point reads around DataFusion: rows of one key or key prefix, straight from the store.
+//! Point reads of one key or key prefix that bypass DataFusion.
 
 use crate::key_range;
 use crate::pin::ReadPoint;
@@ -21,7 +21,7 @@ pub struct PointRead<'a> {
     pub whole_key: bool,
     /// Columns of the relation to give, in order.
     pub columns: &'a [usize],
-    /// At most so many rows.
+    /// Maximum number of rows.
     pub limit: Option<usize>,
 }
 

@@ -1,4 +1,4 @@
-//! Numbers of sequences as a session sees them: the next ones, and those that it was given last.
+//! Per-session sequence state for `nextval`, `currval`, `lastval` and `setval`.
 
 use arrow::array::{ArrayRef, Int64Array, RecordBatch};
 use arrow::datatypes::{Field, Schema};
@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Where numbers come from; each is given once.
+/// Allocates sequence values, each at most once.
 #[async_trait]
 pub trait Numbers: Send + Sync {
     /// The next `count` numbers of a sequence.
@@ -18,7 +18,7 @@ pub trait Numbers: Send + Sync {
     async fn set(&self, sequence: ObjectId, value: i64, is_called: bool) -> Result<()>;
 }
 
-/// See the module's documentation.
+/// Allocates sequence values for a session and remembers the last ones.
 pub struct SessionNumbers {
     source: Arc<dyn Numbers>,
     given: Mutex<Given>,
@@ -32,7 +32,7 @@ struct Given {
 }
 
 impl SessionNumbers {
-    /// Of a session that was given none yet.
+    /// The state of a new session.
     pub fn new(source: Arc<dyn Numbers>) -> Self {
         SessionNumbers { source, given: Mutex::default() }
     }
@@ -81,17 +81,17 @@ impl SessionNumbers {
         given.newest = Some(last);
     }
 
-    /// The last number of a sequence that the session was given.
+    /// `currval`: the session's last value of a sequence.
     pub fn current(&self, sequence: ObjectId) -> Option<i64> {
         self.given.lock().last.get(&sequence).copied()
     }
 
-    /// The last number of any sequence that the session was given.
+    /// `lastval`: the session's last value of any sequence.
     pub fn newest(&self) -> Option<i64> {
         self.given.lock().newest
     }
 
-    /// Rows with the next numbers in the given columns.
+    /// Fills the given columns with new sequence values.
     pub async fn fill(&self, rows: RecordBatch, numbered: &[(usize, ObjectId)]) -> Result<RecordBatch> {
         if numbered.is_empty() {
             return Ok(rows);

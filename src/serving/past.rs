@@ -1,4 +1,4 @@
-//! FOR SYSTEM_TIME AS OF: which epoch a moment means.
+//! Resolves the expression of FOR SYSTEM_TIME AS OF to an epoch.
 
 use crate::failure::from_datafusion;
 use arrow::datatypes::{DataType, TimeUnit};
@@ -9,10 +9,10 @@ use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use datafusion::scalar::ScalarValue;
 use eddyline_types::{Epoch, Error, Result, SqlState};
 
-/// Integers below are Unix seconds, to the year 5138; epochs of our time are far above.
+/// Smaller integers are Unix seconds (up to the year 5138). Real epochs are far larger.
 const EPOCHS: i64 = 100_000_000_000;
 
-/// Computes moments, all at the same time of now.
+/// Evaluates AS OF expressions with one value of `now()`.
 pub(crate) struct Moments(ExprSimplifier);
 
 impl Moments {
@@ -49,7 +49,7 @@ fn wrong(what: &str) -> Error {
     Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("the moment of FOR SYSTEM_TIME AS OF {what}"))
 }
 
-/// The answer to who asks for more of the past than there is.
+/// The error for a read before the retained history.
 pub(crate) fn forgotten(relation: &str, epoch: Epoch, first: Option<Epoch>) -> Error {
     let time = |epoch: Epoch| timestamp_ms_to_datetime(epoch.millis() as i64).map_or_else(|| epoch.to_string(), |t| format!("{t} UTC"));
     // PostgreSQL's "snapshot too old".

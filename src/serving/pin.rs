@@ -1,4 +1,4 @@
-//! Which epoch of what a statement reads: one consistent set of catalog, frontiers and store snapshot.
+//! Read points: a consistent set of catalog, frontiers and store snapshot.
 //!
 //! Invariant: a [`ReadPoint`]'s snapshot holds every row of its relations at the frontier it gives for them. The store's buffer may lose rows when a
 //! domain is rolled back, and superseded rows when a version is installed; in both cases the frontiers change too. So a pin reads the frontiers before
@@ -22,12 +22,12 @@ pub fn is_incomplete(error: &Error) -> bool {
     error.sqlstate() == INCOMPLETE && error.kind() == eddyline_types::ErrorKind::Unavailable
 }
 
-/// What exists and how far it is, as meta publishes it.
+/// The catalog and frontiers that meta publishes.
 pub trait ClusterView: Send + Sync {
-    /// What exists now.
+    /// The current catalog.
     fn catalog(&self) -> Arc<Catalog>;
 
-    /// How far all jobs are. A rollback must show here before the store forgets the rows that were rolled back, and a newly
+    /// The frontiers of all jobs. A rollback must show here before the store discards the rolled-back rows, and a newly
     /// collected epoch only after all its rows are in the store.
     fn frontiers(&self) -> Arc<Frontiers>;
 }
@@ -42,7 +42,7 @@ pub enum Freshness {
     Committed,
 }
 
-/// See the module's documentation. Files and buffers stay readable while it lives.
+/// The consistent state that a statement reads. It pins the snapshot's files and buffers.
 #[derive(Clone)]
 pub struct ReadPoint {
     catalog: Arc<Catalog>,
@@ -58,7 +58,7 @@ pub struct ReadPoint {
 }
 
 impl ReadPoint {
-    /// Pins for statements over the given relations (all others may be read too, if nothing but this statement can tell the difference: system tables).
+    /// Pins a point that is consistent for the given relations. Others are readable without that guarantee, which suffices for system tables.
     pub fn pin(view: &dyn ClusterView, store: &Store, relations: &[ObjectId], freshness: Freshness) -> Result<Self> {
         for _ in 0..ATTEMPTS {
             let before = view.frontiers();
@@ -83,7 +83,7 @@ impl ReadPoint {
         Err(Error::unavailable("frontiers move too fast to be pinned").with_hint("Run the statement again."))
     }
 
-    /// The same point as a transaction sees it that has these changes.
+    /// Overlays a transaction's uncommitted changes.
     pub fn with_changes(self, changes: Changes) -> Self {
         ReadPoint { changes, ..self }
     }
@@ -126,17 +126,17 @@ impl ReadPoint {
         self.newer.as_deref().filter(|(created, _)| created.contains(&relation)).map_or(self, |(_, newer)| newer)
     }
 
-    /// Changes that are laid over what is stored.
+    /// The uncommitted changes that overlay the snapshot.
     pub fn changes(&self) -> &Changes {
         &self.changes
     }
 
-    /// What existed when the point was pinned.
+    /// The pinned catalog.
     pub fn catalog(&self) -> &Arc<Catalog> {
         &self.catalog
     }
 
-    /// How far all jobs were.
+    /// The pinned frontiers.
     pub fn frontiers(&self) -> &Arc<Frontiers> {
         &self.frontiers
     }
@@ -169,12 +169,12 @@ impl ReadPoint {
         })
     }
 
-    /// Up to where a relation is durable. The frontier may be told of it a moment later.
+    /// A relation's durable epoch. The frontier may lag it briefly.
     pub fn committed(&self, relation: ObjectId) -> Epoch {
         self.catalog.relations.get(&relation).and_then(|r| r.table).map_or(Epoch::ZERO, |t| self.holding(relation).snapshot.committed(t))
     }
 
-    /// Indexes that have just the rows of a relation as they are read here: none that has stopped, and none beside changes of a transaction.
+    /// The usable indexes of a relation: those that are up to date, and none if the transaction has changed it.
     pub fn indexes(&self, of: ObjectId) -> impl Iterator<Item = ObjectId> {
         self.catalog.indexes(of).map(|r| r.id).filter(move |index| self.changes.of(of).is_none() && self.is_level(*index, of))
     }

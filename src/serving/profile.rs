@@ -1,4 +1,4 @@
-//! What the operators of a query did: for EXPLAIN ANALYZE.
+//! Operator metrics for EXPLAIN ANALYZE.
 
 use crate::physical::is_transparent;
 use datafusion::physical_plan::ExecutionPlan;
@@ -6,7 +6,7 @@ use datafusion::physical_plan::display::DisplayableExecutionPlan;
 use parking_lot::Mutex;
 use std::sync::Arc;
 
-/// Keeps the plan of a query that runs, with the figures that its operators write.
+/// Holds a running query's plan, whose operators record metrics.
 #[derive(Clone, Debug, Default)]
 pub struct Profile(Arc<Mutex<Option<Arc<dyn ExecutionPlan>>>>);
 

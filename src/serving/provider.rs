@@ -17,7 +17,7 @@ use eddyline_types::{VNODE_COUNT, VNode, vnode};
 use futures::StreamExt;
 use std::sync::Arc;
 
-/// See the module's documentation.
+/// The DataFusion table provider for a stored relation.
 #[derive(Debug)]
 pub struct RelationTable {
     reader: RelationReader,
@@ -31,7 +31,7 @@ impl RelationTable {
         RelationTable { reader, indexes }
     }
 
-    /// Where the rows that filters want are nearest together.
+    /// Chooses the table or index whose key best matches the filters.
     fn nearest(&self, filters: &[Expr], columns: &[usize]) -> &RelationReader {
         // An index is rebuilt when the transaction that alters its table commits.
         let has_columns = |index: &&RelationReader| {

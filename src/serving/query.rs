@@ -51,13 +51,13 @@ pub struct QueryRun<'a> {
     pub query: &'a BoundQuery,
     /// Values of `$1`, `$2`, ...: arrays of one row.
     pub parameters: &'a [ArrayRef],
-    /// Ends it early.
+    /// Cancels the query.
     pub cancel: &'a Cancel,
-    /// Whether the rules run that only make it faster.
+    /// Whether optional optimizer rules run.
     pub optimize: bool,
     /// An optional rule that is left out.
     pub without_rule: &'a str,
-    /// Gets what the operators did.
+    /// Receives the operator metrics.
     pub profile: Option<&'a Profile>,
 }
 
@@ -72,7 +72,7 @@ pub fn scalars(parameters: &[ArrayRef]) -> Result<Vec<ScalarValue>> {
         .collect()
 }
 
-/// Logical rules that a plan of [`is_simple`] form gains by.
+/// The logical rules that benefit a plan for which [`is_simple`] holds.
 const SIMPLE: [&str; 5] = ["simplify_expressions", "eliminate_filter", "push_down_limit", "push_down_filter", "optimize_projections"];
 
 /// The state with only some of its rules.
@@ -95,12 +95,12 @@ impl States {
         States { simple: with_rules(&all, &|rule| SIMPLE.contains(&rule)), all: with_rules(&all, &|_| true) }
     }
 
-    /// What all queries share.
+    /// The memory pool of all queries.
     pub fn memory(&self) -> Arc<dyn MemoryPool> {
         self.all.runtime_env().memory_pool.clone()
     }
 
-    /// The state for a plan, with the time of now.
+    /// The state for a plan, with `now()` set.
     fn for_plan(&self, plan: &LogicalPlan, run: &QueryRun<'_>) -> SessionState {
         let mut state = match (run.optimize && run.without_rule.is_empty(), is_simple(plan)) {
             (false, _) => with_rules(&self.all, &|rule| run.optimize && rule != run.without_rule),
@@ -160,7 +160,7 @@ fn is_deep(plan: &LogicalPlan) -> bool {
     walked.is_err() || weight > LIMIT
 }
 
-/// Batches that a query may be ahead of who reads them.
+/// Batches buffered between a query and its consumer.
 const BATCHES_AHEAD: usize = 2;
 
 /// Starts a query. It is planned and computed on threads of its own.
@@ -192,7 +192,7 @@ pub async fn run(states: &States, point: &ReadPoint, run: QueryRun<'_>) -> Resul
             Ok(rows) => rows,
             Err(e) => return drop(planned.send(Err(from_datafusion(e)))),
         };
-        // Who does not listen any more has cancelled the statement.
+        // A closed channel means that the statement was cancelled.
         if planned.send(Ok(())).is_err() {
             return;
         }
@@ -230,11 +230,11 @@ pub async fn run(states: &States, point: &ReadPoint, run: QueryRun<'_>) -> Resul
     Ok(QueryRows { schema: schema.clone(), rows: guarded(rows.boxed(), schema, run.cancel.clone()) })
 }
 
-/// The task of a query, which ends with whoever reads its rows.
+/// A query's task, aborted on drop.
 struct Computing(Option<spawn::JoinHandle<()>>);
 
 impl Computing {
-    /// Waits for its end; a panic goes on here.
+    /// Joins the task and propagates its panic.
     async fn end(&mut self) -> Result<()> {
         match self.0.take() {
             Some(task) => match task.await {
@@ -296,7 +296,7 @@ fn conform(batch: RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
         });
     }
     let options = arrow::array::RecordBatchOptions::new().with_row_count(Some(rows));
-    // Nullability is a promise of the planner that a result need not repeat: outer joins and parameters weaken it.
+    // The result's nullability may differ from the planned one because of outer joins and parameters.
     match RecordBatch::try_new_with_options(schema.clone(), columns.clone(), &options) {
         Ok(batch) => Ok(batch),
         Err(e) => Err(Error::internal(format!("query result does not fit its description: {e}"))),

@@ -1,6 +1,6 @@
 //! Rows of one relation at one epoch: maps the relation's columns to its table's and turns stored multiplicities into rows.
 //!
-//! A table without a key (`MaterializeMode::Multiset`) has a last column `_weight` that the relation does not have: a row is given as often as it says.
+//! A table without a key (`MaterializeMode::Multiset`) stores each row's multiplicity in an extra last column, `_weight`.
 
 use crate::pin::ReadPoint;
 use crate::write::changes::{Changes, TableChanges};
@@ -22,7 +22,7 @@ pub type KeyRange = (Bound<Vec<u8>>, Bound<Vec<u8>>);
 /// Rows of an expanded batch at most, so that one row with a huge multiplicity does not fill the memory.
 const EXPANDED_ROWS: usize = 8192;
 
-/// See the module's documentation. Cheap to clone.
+/// Scans and point reads of one relation at one epoch. Cheap to clone.
 #[derive(Clone)]
 pub struct RelationReader {
     snapshot: Snapshot,
@@ -95,7 +95,6 @@ impl RelationReader {
         &self.desc
     }
 
-    /// Where it reads.
     pub(crate) fn snapshot(&self) -> &Snapshot {
         &self.snapshot
     }
@@ -130,7 +129,7 @@ impl RelationReader {
         Ok(expand_all(shape, batches))
     }
 
-    /// Stored rows that the transaction has not touched, and then those that it leaves.
+    /// Scans the stored rows that the transaction has not changed, then the rows that it has written.
     fn scan_changed(
         &self,
         changes: &Arc<TableChanges>,
@@ -216,11 +215,11 @@ impl RelationReader {
     }
 }
 
-/// Which stored columns are read and what becomes of them.
+/// Maps stored columns to output columns.
 struct Shape {
     /// Stored columns to read; the weight, if any, is last.
     stored: Vec<usize>,
-    /// How many of the first are wanted (the others only carry the number of rows or their weight).
+    /// Number of leading output columns. The others only supply the row count or the weight.
     wanted: usize,
     weighted: bool,
     schema: SchemaRef,

@@ -22,7 +22,7 @@ use tokio::sync::RwLock;
 /// One segment.
 struct Replica {
     graph: Segment,
-    /// Of each page that was replayed.
+    /// One stamp per replayed page.
     stamps: Vec<i64>,
 }
 
@@ -34,7 +34,7 @@ struct IndexCopy {
     memory: MemoryReservation,
 }
 
-/// See the module's documentation.
+/// The in-memory vector index graphs of a frontend.
 pub struct Replicas {
     indexes: Mutex<BTreeMap<ObjectId, IndexCopy>>,
     pool: Arc<dyn MemoryPool>,
@@ -123,7 +123,7 @@ impl Replicas {
         Ok(Some(segments))
     }
 
-    /// The keys of up to `ef` rows that seem nearest to a vector, nearest first; `None`: the index cannot tell.
+    /// The keys of up to `ef` approximate nearest neighbors, nearest first. `None` if the index is unusable.
     pub(crate) async fn nearest(&self, point: &ReadPoint, index: ObjectId, query: &[f32], ef: usize) -> Result<Option<Vec<Vec<u8>>>> {
         let job = point.catalog().jobs.get(&index.into());
         let Some((node, pages)) = job.and_then(|job| job.graph.vector_index().and_then(|node| Some((node, job.graph.table(node.pages)?))))

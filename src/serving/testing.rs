@@ -1,4 +1,4 @@
-//! A small world for this crate's tests: a store in memory, a catalog and frontiers that a test sets, and queries built without SQL.
+//! Tests of the serving engine over an in-memory store, with a fake catalog and frontiers and plans built without SQL.
 
 use crate::cancel::Cancel;
 use crate::engine::{Serving, ServingConfig};
@@ -357,7 +357,7 @@ async fn a_query_beyond_its_memory_is_refused_by_name() {
     let rows = small.query(&world.pin(), run).await.expect("a start");
     match rows.rows.try_collect::<Vec<_>>().await {
         Err(e) => assert_eq!(e.sqlstate(), SqlState::OUT_OF_MEMORY, "{e}"),
-        // Where spilling gets by with less, the result must be whole.
+        // If spilling lets the query succeed, the result must be complete.
         Ok(batches) => assert_eq!(batches.iter().map(|b| b.num_rows()).sum::<usize>(), 20_000),
     }
 }

@@ -1,4 +1,4 @@
-//! Who came in, and who changed what exists or who may do what. The log has all of it, `eddy_catalog.audit` what is newest on this node.
+//! Audit events: logins, DDL and privilege changes. All are logged; `eddy_catalog.audit` shows this node's most recent ones.
 
 use crate::frontend::SessionOptions;
 use eddyline_env::clock;
@@ -7,9 +7,7 @@ use eddyline_types::Error;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 
-/// Events that are kept.
 const KEPT: usize = 10_000;
-/// Bytes of a statement that are kept.
 const SHOWN_STATEMENT: usize = 1024;
 
 /// The newest events of a node.
@@ -17,12 +15,12 @@ const SHOWN_STATEMENT: usize = 1024;
 pub(crate) struct Audit(Mutex<VecDeque<AuditRow>>);
 
 impl Audit {
-    /// Somebody has come in, or was kept out.
+    /// Records a successful or failed login.
     pub fn login(&self, user: &str, peer: &str, protocol: &'static str, error: Option<&Error>) {
         self.note("login", user, peer, protocol, None, error);
     }
 
-    /// A statement that changes what exists or who may do what, or one that its user may not run.
+    /// Records DDL, a privilege change, or a statement that was denied.
     pub fn statement(&self, by: &SessionOptions, statement: &str, error: Option<&Error>) {
         let shown = eddyline_sql::without_secrets(statement);
         let shown = &shown[..shown.floor_char_boundary(SHOWN_STATEMENT)];
@@ -48,7 +46,7 @@ impl Audit {
         kept.push_back(row);
     }
 
-    /// All that are kept, the oldest first.
+    /// The retained events, oldest first.
     pub fn list(&self) -> Vec<AuditRow> {
         self.0.lock().iter().cloned().collect()
     }

@@ -1,7 +1,7 @@
-//! Memory that clients make the server hold beside their queries: messages, bodies of requests, prepared statements, rows on their way in, notifications.
+//! Accounting of client memory outside queries: messages, request bodies, prepared statements, incoming rows and notifications.
 //!
-//! There is one budget for all. A client may have as much as it leaves free for others, so the first one gets half of it at most, and however many are
-//! greedy, who asks for little gets it. All clients of a user together leave a third of what they have, so that other users find something, too.
+//! All clients share one budget. A client may hold as much as it leaves free, so the first gets at most half and small requests always
+//! succeed. A user's clients together must leave free a third of what they hold, which keeps room for other users.
 
 use eddyline_env::clock;
 use eddyline_expr::memory;
@@ -15,9 +15,9 @@ use tokio::sync::Notify;
 
 pub use eddyline_expr::memory::{install_meter, set_limit as set_process_limit};
 
-/// What every client may hold, whatever others do.
+/// Granted to every client regardless of the budget.
 const FREE: usize = 64 << 10;
-/// How long a client waits for others to give memory back.
+/// How long a client waits for memory to be released.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// The budget of all clients. Cheap to clone.
@@ -33,7 +33,7 @@ struct Total {
     users: Mutex<BTreeMap<String, Weak<AtomicUsize>>>,
 }
 
-/// What one client holds of it. Cheap to clone.
+/// One client's usage of the budget. Cheap to clone.
 #[derive(Clone)]
 pub struct Account(Arc<Client>);
 
@@ -44,20 +44,20 @@ struct Client {
     of_user: Arc<AtomicUsize>,
 }
 
-/// Memory that a client holds for one thing; given back when it is dropped.
+/// One reservation, released on drop.
 pub struct Charge {
     account: Account,
     bytes: usize,
 }
 
 impl Budget {
-    /// So many bytes for all clients together.
+    /// A budget of `limit` bytes.
     pub fn new(limit: usize) -> Self {
         let shown = metrics::gauge!("eddyline_memory_bytes", "component" => "clients");
         Budget(Arc::new(Total { limit, held: AtomicUsize::new(0), returned: Notify::new(), shown, users: Mutex::default() }))
     }
 
-    /// For a new client of a user.
+    /// Opens an account for a new client.
     pub fn account(&self, user: &str) -> Account {
         let mut users = self.0.users.lock();
         let of_user = users.get(user).and_then(Weak::upgrade).unwrap_or_else(|| {
@@ -69,19 +69,19 @@ impl Budget {
         Account(Arc::new(Client { budget: self.clone(), held: AtomicUsize::new(0), of_user }))
     }
 
-    /// What all hold.
+    /// Total bytes reserved.
     pub fn held(&self) -> usize {
         self.0.held.load(Ordering::Relaxed)
     }
 }
 
 impl Account {
-    /// For something that takes no memory yet.
+    /// An empty reservation.
     pub fn charge(&self) -> Charge {
         Charge { account: self.clone(), bytes: 0 }
     }
 
-    /// For something of that size.
+    /// Reserves `bytes`.
     pub fn hold(&self, bytes: usize) -> Result<Charge> {
         let mut charge = self.charge();
         charge.resize(bytes)?;
@@ -96,7 +96,7 @@ impl Account {
         if fits {
             total.shown.set(all as f64);
         } else {
-            // Nobody is told: nothing was given back, and those who wait would wake each other for ever.
+            // Undo without notifying: nothing was freed, and waiters would wake each other forever.
             for held in [held, of_user, &total.held] {
                 held.fetch_sub(more, Ordering::Relaxed);
             }
@@ -115,12 +115,12 @@ impl Account {
 }
 
 impl Charge {
-    /// Its size.
+    /// The reserved size.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// The thing has another size now. 53200: there is no room for it; then the charge is what it was.
+    /// Resizes the reservation. Fails with 53200 and leaves it unchanged if the budget is exhausted.
     pub fn resize(&mut self, bytes: usize) -> Result<()> {
         if bytes > self.bytes && !self.account.take(bytes - self.bytes) {
             return Err(self.refused(bytes));
@@ -132,7 +132,7 @@ impl Charge {
         Ok(())
     }
 
-    /// The same, after a while if there is no room now.
+    /// Like `resize`, but waits briefly for memory.
     pub async fn resize_soon(&mut self, bytes: usize) -> Result<()> {
         let budget = self.account.0.budget.clone();
         let tries = async {
@@ -172,8 +172,8 @@ impl Drop for Charge {
     }
 }
 
-/// Does something, and tells how many bytes of its result and of what it left elsewhere are still there.
-/// Without [`install_meter`] that is none, and statements weigh as much as their texts.
+/// Runs `work` and returns the net bytes that it allocated.
+/// Without [`install_meter`] that is zero, and statements are charged by their text length.
 pub(crate) fn measured<T>(work: impl FnOnce() -> T) -> (T, usize) {
     let before = memory::allocated();
     let done = work();

@@ -1,4 +1,4 @@
-//! What the reader of change data capture asks of its node: its durable offsets, schema changes, and holding readers back.
+//! The node's services for a CDC reader: durable offsets, schema changes, and blocking reads of a partly applied transaction.
 
 use crate::frontend::Frontend;
 use crate::run::once;

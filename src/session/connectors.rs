@@ -21,9 +21,9 @@ pub struct Authorized {
     pub redactor: Redactor,
 }
 
-/// See the module's documentation.
+/// Resolves a connector's secrets and checks its owner's privileges.
 pub struct Authorizer<'a> {
-    /// Opens secrets.
+    /// Decrypts secrets.
     pub vault: &'a Vault,
     /// What the server's settings allow.
     pub access: &'a Access,

@@ -1,4 +1,4 @@
-//! A panic in a statement is an error of that statement: the client gets it as XX000, the session goes on.
+//! Converts a panic in a statement to an XX000 error, so that the session survives.
 
 use crate::outcome::RowStream;
 use eddyline_types::{Error, ErrorKind, Result};
@@ -7,17 +7,17 @@ use std::any::Any;
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-/// Runs what may panic. What it has left half-done must be of that statement only.
+/// Catches a panic in `work`, which must not leave state outside its statement inconsistent.
 pub(crate) fn contained<T>(protocol: &'static str, work: impl FnOnce() -> Result<T>) -> Result<T> {
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| Err(bug(protocol, panic)))
 }
 
-/// The same for a future.
+/// Catches a panic in a future.
 pub(crate) async fn contained_future<T>(protocol: &'static str, work: impl Future<Output = Result<T>>) -> Result<T> {
     AssertUnwindSafe(work).catch_unwind().await.unwrap_or_else(|panic| Err(bug(protocol, panic)))
 }
 
-/// The same for rows; a panic ends them.
+/// Catches a panic in a row stream, and ends the stream.
 pub(crate) fn contained_rows(protocol: &'static str, rows: RowStream) -> RowStream {
     AssertUnwindSafe(rows).catch_unwind().map(move |next| next.unwrap_or_else(|panic| Err(bug(protocol, panic)))).boxed()
 }

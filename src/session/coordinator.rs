@@ -1,4 +1,4 @@
-//! What sessions ask of meta. A trait of this crate, so that sessions are tested without a Raft group.
+//! The interface from sessions to meta. It is a trait so that sessions can be tested without a Raft group.
 
 use async_trait::async_trait;
 use eddyline_protocol::catalog::CatalogChange;
@@ -16,31 +16,31 @@ use std::sync::Arc;
 /// `wait_collected` and `wait_committed` return, `frontiers` shows at least that epoch. A wait for an epoch that was rolled back ends with an error.
 #[async_trait]
 pub trait Coordinator: Send + Sync + 'static {
-    /// What exists now.
+    /// The current catalog.
     fn catalog(&self) -> Arc<Catalog>;
 
-    /// Waits for what others have made and dropped lately; false if there are no others.
+    /// Waits for recent DDL from other frontends. Returns false if there are no other frontends.
     async fn catch_up(&self) -> bool {
         false
     }
 
-    /// How far all jobs are.
+    /// The frontiers of all jobs.
     fn frontiers(&self) -> Arc<Frontiers>;
 
-    /// Creates a relation and what it runs. A name that exists is 42P07.
+    /// Creates a relation and its job. Fails with 42P07 if the name exists.
     /// `token` names it to `cancel_create`.
     async fn create(&self, token: u64, new: NewRelation) -> Result<ObjectId>;
 
-    /// Ends a `create`, which then fails and leaves nothing behind, unless it is all but done.
+    /// Cancels and rolls back a `create`, unless it is about to complete.
     async fn cancel_create(&self, token: u64) -> Result<()>;
 
-    /// Drops relations, dependents first; with `cascade` also what came to depend on them meanwhile.
+    /// Drops relations, dependents first. `cascade` includes dependents that were created concurrently.
     async fn drop_relations(&self, relations: Vec<ObjectId>, cascade: bool) -> Result<()>;
 
-    /// Changes the catalog where no shard has to take part. What exists already is 42710, what does not 42704.
+    /// Applies a catalog change that involves no shards. Fails with 42710 for a duplicate object and 42704 for a missing one.
     async fn change_catalog(&self, change: CatalogChange) -> Result<()>;
 
-    /// The shards of a job that says nothing else.
+    /// The default number of shards per job.
     fn parallelism(&self) -> u32;
 
     /// Begins a commit of rows together with catalog changes: the jobs' domain takes no checkpoint. Returns their generations.
@@ -56,7 +56,7 @@ pub trait Coordinator: Send + Sync + 'static {
     /// Asks for an early checkpoint of a job's domain; requests that meet one in flight share the next.
     async fn request_checkpoint(&self, job: JobId) -> Result<()>;
 
-    /// Asks for a barrier as soon as possible: somebody waits to see rows of the job.
+    /// Requests an immediate barrier, because a session waits for the job's rows to become visible.
     async fn hasten(&self, job: JobId) -> Result<()>;
 
     /// Waits until an epoch that the job was given in this generation is visible.
@@ -65,13 +65,13 @@ pub trait Coordinator: Send + Sync + 'static {
     /// Waits until an epoch that the job was given in this generation is durable.
     async fn wait_committed(&self, job: JobId, generation: u64, epoch: Epoch) -> Result<()>;
 
-    /// Does with a node what an operator wants; returns when it is done.
+    /// Runs an administrative command on a node and waits for it.
     async fn order(&self, order: NodeOrder) -> Result<()>;
 
-    /// All that is decided, for a backup: the version of the store, and a snapshot of the state that names it.
+    /// The store version and the matching snapshot of meta's state, for a backup.
     async fn backup(&self) -> Result<(Arc<Version>, Vec<u8>)>;
 
-    /// Lets quarantined jobs run again that have missed nothing; returns when the catalog says so.
+    /// Resumes the quarantined jobs that have missed no input, and waits for the catalog to show it.
     async fn recover(&self) -> Result<()>;
 
     /// Returns when everything that was written before the call is durable.

@@ -1,6 +1,6 @@
 //! The catalog as one session sees it: its own database, after the uncommitted changes of its transaction.
 //!
-//! The changes are applied again whenever the committed catalog moves on. If that fails, so does the transaction.
+//! The changes are reapplied whenever the committed catalog changes. If that fails, so does the transaction.
 
 use crate::coordinator::Coordinator;
 use eddyline_protocol::catalog::CatalogChange;
@@ -29,7 +29,7 @@ impl Projections {
     }
 }
 
-/// See the module's documentation.
+/// The committed catalog overlaid with a session's uncommitted DDL.
 pub(crate) struct SessionCatalog {
     coordinator: Arc<dyn Coordinator>,
     projections: Arc<Projections>,
@@ -41,7 +41,7 @@ pub(crate) struct SessionCatalog {
 struct Draft {
     /// With the stored names of schemas.
     changes: Vec<CatalogChange>,
-    /// Grows whenever a plan may be outdated by them.
+    /// Incremented to invalidate cached plans.
     serial: u64,
     /// `None`: there are no changes.
     applied: Option<Applied>,
@@ -49,7 +49,7 @@ struct Draft {
 }
 
 struct Applied {
-    /// What the changes were last applied to; `None`: others than now.
+    /// The catalog that the changes were applied to; `None` if they must be reapplied.
     base: Option<Arc<Catalog>>,
     stored: Arc<Catalog>,
     projected: Option<Arc<Catalog>>,
@@ -76,17 +76,17 @@ impl SessionCatalog {
         guard
     }
 
-    /// With all databases and with what is staged: for lookups by number.
+    /// The catalog of all databases, including staged relations, for lookups by ID.
     pub fn stored(&self) -> Arc<Catalog> {
         self.refreshed().applied.as_ref().map_or_else(|| self.coordinator.catalog(), |applied| applied.stored.clone())
     }
 
-    /// What plans are made for: they are valid while it stays the same.
+    /// Cached plans are valid while this is unchanged.
     pub fn version(&self) -> (u64, u64) {
         (self.coordinator.catalog().version, self.draft.lock().serial)
     }
 
-    /// Fails if what others have committed conflicts with the changes.
+    /// Fails if concurrently committed DDL conflicts with the changes.
     pub fn check(&self) -> Result<()> {
         self.refreshed().conflict.clone().map_or(Ok(()), Err)
     }
@@ -120,7 +120,7 @@ impl SessionCatalog {
         self.draft.lock().changes.clone()
     }
 
-    /// Takes back all changes but the first ones, and returns them.
+    /// Removes and returns the changes after the first `kept`.
     pub fn truncate(&self, kept: usize) -> Vec<CatalogChange> {
         let mut draft = self.draft.lock();
         if kept >= draft.changes.len() {
@@ -131,14 +131,14 @@ impl SessionCatalog {
         draft.changes.split_off(kept)
     }
 
-    /// Advances a sequence that the transaction has altered, and which nobody else sees so; `None`: it is another one.
+    /// Advances a sequence that has uncommitted changes in this transaction; `None` for any other sequence.
     pub fn advance<T>(&self, id: ObjectId, change: impl FnOnce(&Catalog) -> Result<(Sequence, Sequence, T)>) -> Option<Result<T>> {
         let mut draft = self.refreshed();
         let is_meant = |change: &CatalogChange| matches!(change, CatalogChange::SetSequence { relation, .. } if *relation == id);
         draft.changes.iter().rfind(|change| is_meant(change))?;
         Some(change(&draft.applied.as_ref()?.stored).and_then(|(from, to, result)| {
             self.apply(&mut draft, CatalogChange::SetSequence { relation: id, from: Box::new(from), to: Box::new(to.clone()) })?;
-            // Calls in a row are one change.
+            // Coalesce consecutive calls.
             if let [.., CatalogChange::SetSequence { relation, to: earlier, .. }, _] = draft.changes.as_mut_slice()
                 && *relation == id
             {

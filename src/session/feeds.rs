@@ -1,4 +1,4 @@
-//! Change feeds for any protocol: who may follow what, and for how long.
+//! Protocol-independent change feeds, with privilege checks and retention.
 
 use crate::coordinator::Coordinator;
 use crate::frontend::Frontend;
@@ -15,17 +15,16 @@ use eddyline_types::{Epoch, Error, JobId, ObjectId, Result, SqlState};
 use futures::future::BoxFuture;
 use std::sync::Arc;
 
-/// The changes of a relation, for as long as their reader may see them.
+/// A change feed that ends when its user loses access.
 pub struct Feed {
     follower: Follower,
     frontend: Frontend,
     relation: ObjectId,
     user: String,
-    /// The catalog in which the reader was found to have the right.
+    /// The catalog version of the last privilege check.
     checked: u64,
 }
 
-/// What feeds need of meta.
 struct Kept(Arc<dyn Coordinator>);
 
 impl Keeper for Kept {
@@ -33,7 +32,7 @@ impl Keeper for Kept {
         Box::pin(async move {
             let now_ms = clock::unix_millis();
             let until_ms = now_ms + FOLLOWED_MS;
-            // Whoever follows next minds no second that is missing.
+            // Skip the update if it would barely extend the retention.
             let known = self.0.catalog().followed.get(&relation).copied().unwrap_or_default();
             if known + FOLLOWED_MS / 10 > until_ms {
                 return Ok(());
@@ -48,7 +47,7 @@ impl Keeper for Kept {
 }
 
 impl Session {
-    /// Follows a table or materialized view, or what a subscription is of.
+    /// Subscribes to a table, a materialized view, or the relation of a subscription.
     pub async fn follow(&self, relation: &Relation, from: From) -> Result<Feed> {
         // The client may resume from a position that another frontend gave it.
         self.frontend.coordinator().catch_up().await;
@@ -94,7 +93,7 @@ impl Feed {
         self.follower.schema()
     }
 
-    /// Everything up to this epoch has been told.
+    /// The last epoch that was delivered completely.
     pub fn position(&self) -> Epoch {
         self.follower.position()
     }
@@ -104,12 +103,12 @@ impl Feed {
         self.follower.newest()
     }
 
-    /// Whether all that was committed up to an epoch has been told.
+    /// Whether all commits up to an epoch were delivered.
     pub fn has_told(&self, upto: Epoch) -> bool {
         self.follower.has_told(upto)
     }
 
-    /// Waits for what comes next. May be dropped and called again. An error is the end.
+    /// Waits for the next event. Cancel-safe.
     pub async fn next(&mut self) -> Result<News> {
         let news = self.follower.next().await?;
         let catalog = self.frontend.catalog();

@@ -1,4 +1,4 @@
-//! What all sessions of a node share: the engines' handles, the limits, and who is connected.
+//! State shared by all sessions of a node: engine handles, limits and the session registry.
 
 use crate::audit::Audit;
 use crate::budget::Budget;
@@ -37,7 +37,7 @@ pub enum Protocol {
 }
 
 impl Protocol {
-    /// As in metrics.
+    /// The metric label.
     pub fn name(self) -> &'static str {
         match self {
             Protocol::Postgres => "pg",
@@ -46,22 +46,22 @@ impl Protocol {
     }
 }
 
-/// Bounds of what clients may use.
+/// Resource limits and defaults for sessions.
 #[derive(Clone, Debug)]
 pub struct Limits {
-    /// Sessions at a time; one more gets SQLSTATE 53300.
+    /// Maximum concurrent sessions. Further ones fail with 53300.
     pub max_sessions: usize,
     /// Memory of all running queries together, in bytes; a query that needs more gets 53200.
     pub query_memory_bytes: usize,
-    /// Memory that clients may make the server hold beside their queries, all together, in bytes (see [`crate::budget`]).
+    /// Total client memory outside queries, in bytes (see [`crate::budget`]).
     pub client_memory_bytes: usize,
     /// Parallelism of one query.
     pub query_threads: usize,
     /// How long a statement waits for its commit before it gives up with 57014 (the change may still be committed).
     pub commit_timeout: Duration,
-    /// Values of session variables for who says nothing else.
+    /// Server-wide defaults of session variables.
     pub session_defaults: Vec<(String, String)>,
-    /// What sources may read of the machine.
+    /// The local resources that connectors may access.
     pub access: Access,
 }
 
@@ -79,32 +79,32 @@ impl Default for Limits {
     }
 }
 
-/// What a frontend is made of; put together by `Node`.
+/// The dependencies of a frontend, assembled by `Node`.
 pub struct FrontendParts {
-    /// The node of a cluster; 0: there is no other.
+    /// The node ID; 0 on a single node.
     pub node: NodeId,
-    /// Bounds.
+    /// Resource limits.
     pub limits: Limits,
     /// Meta: a [`crate::MetaCoordinator`] around `eddyline_raft_meta::Meta`.
     pub coordinator: Arc<dyn Coordinator>,
-    /// Where rows are read.
+    /// The state store.
     pub store: Store,
     /// Where INSERT, UPDATE and DELETE go.
     pub dml: Arc<dyn DmlSink>,
     /// What `eddy_catalog` shows of the node; its `sessions` are taken from the frontend itself.
     pub system: Arc<dyn SystemState>,
-    /// Seals secrets, and opens them for connectors.
+    /// Encrypts and decrypts secrets.
     pub vault: Arc<Vault>,
-    /// Who the server is to clients; `None`: they talk in the clear.
+    /// The server certificate; `None` disables TLS.
     pub tls: Option<Arc<ServerTls>>,
 }
 
-/// What a client says when it connects.
+/// A client's connection parameters.
 #[derive(Clone, Debug)]
 pub struct SessionOptions {
     /// How it is connected.
     pub protocol: Protocol,
-    /// User name, who has proved it if passwords are asked for; `root` is the default.
+    /// The user, already authenticated if that is required. The default is `root`.
     pub user: String,
     /// Database; one that does not exist gets 3D000.
     pub database: String,
@@ -161,7 +161,7 @@ struct Inner {
 }
 
 impl Frontend {
-    /// Puts a frontend together. An error of the user: a default for sessions that cannot be.
+    /// Creates a frontend. Fails if a session default is invalid.
     pub fn new(parts: FrontendParts) -> Result<Self> {
         Variables::new("", &parts.limits.session_defaults, &[])?;
         let config = ServingConfig {
@@ -198,12 +198,12 @@ impl Frontend {
         Ok(Frontend { inner: Arc::new(inner) })
     }
 
-    /// What clients talk over; `None`: nothing is encrypted.
+    /// The TLS configuration for clients, if enabled.
     pub fn tls(&self) -> Option<Arc<ServerTls>> {
         self.inner.tls.clone()
     }
 
-    /// What clients may make the server hold.
+    /// The client memory budget.
     pub fn budget(&self) -> &Budget {
         &self.inner.budget
     }
@@ -217,29 +217,29 @@ impl Frontend {
         Session::open(self.clone(), options)
     }
 
-    /// Cancels what the session with this key is running: it ends with SQLSTATE 57014. `false`: there is no such session (a wrong
-    /// secret says the same). As in Postgres, nothing is told to the one who asks.
+    /// Cancels a session's running statement with 57014. Returns `false` for an unknown session or a wrong secret.
+    /// As in PostgreSQL, the requesting client gets no response.
     pub fn cancel(&self, key: CancelKey) -> bool {
         self.inner.registry.cancel(key)
     }
 
-    /// Ends all sessions' statements at shutdown: they get 57P01, and so does who connects later.
+    /// Fails running statements and new connections with 57P01.
     pub fn shutdown(&self) {
         self.inner.registry.shutdown();
         self.inner.serving.feeds().close(&CancelReason::Shutdown.error());
     }
 
-    /// Who is connected.
+    /// The open sessions.
     pub fn sessions(&self) -> Vec<SessionInfo> {
         self.inner.registry.list()
     }
 
-    /// What is committed now, in all databases, and what is staged.
+    /// The committed catalog of all databases, including staged relations.
     pub fn catalog(&self) -> Arc<Catalog> {
         self.inner.coordinator.catalog()
     }
 
-    /// What exists in the default database.
+    /// The catalog of the default database.
     pub fn default_catalog(&self) -> Arc<Catalog> {
         self.inner.projections.of(self.catalog(), DATABASE)
     }
@@ -252,7 +252,7 @@ impl Frontend {
         &self.inner.relay
     }
 
-    /// An owner of locks that has none yet.
+    /// An empty lock guard for a session.
     pub(crate) fn no_locks(&self, session: i32) -> Held {
         match self.inner.dml.keeper(session) {
             Some(keeper) => Held::There(keeper, Vec::new()),
@@ -260,12 +260,12 @@ impl Frontend {
         }
     }
 
-    /// How far all jobs are.
+    /// The frontiers of all jobs.
     pub fn frontiers(&self) -> Arc<Frontiers> {
         self.inner.coordinator.frontiers()
     }
 
-    /// The bounds.
+    /// The resource limits.
     pub fn limits(&self) -> &Limits {
         &self.inner.limits
     }
@@ -280,22 +280,22 @@ impl Frontend {
         watermark_rows(&self.default_catalog(), &self.inner.system.shards())
     }
 
-    /// How a source of change data capture is.
+    /// The status of a CDC source.
     pub(crate) fn capture_row(&self, source: &eddyline_protocol::Relation) -> capture::CaptureRow {
         capture::capture_row(&self.catalog(), &self.inner.system.sources(), source)
     }
 
-    /// How a captured table is.
+    /// The status of a CDC table.
     pub(crate) fn table_status(&self, table: &eddyline_protocol::Relation) -> eddyline_protocol::capture::TableStatus {
         capture::table_status(&self.catalog(), &self.inner.system.sources(), table)
     }
 
-    /// Rows that a job has given, as far as this node knows.
+    /// A job's output row count, as last reported to this node.
     pub(crate) fn rows_out(&self, job: JobId) -> u64 {
         self.inner.system.job_figures().get(&job).map_or(0, |figures| figures.rows_out)
     }
 
-    /// Why a job does not run, or why what it does does not become durable; `None`: all is well, as far as is known.
+    /// The known reason, if any, why a job is not running or not committing.
     pub(crate) fn trouble(&self, job: JobId, user: &str) -> Option<String> {
         let domain = self.inner.system.domains().into_iter().find(|d| d.jobs.contains(&job))?;
         domain.last_error_for(&self.catalog(), user).filter(|_| domain.phase != "running").map(str::to_owned)
@@ -317,7 +317,6 @@ impl Frontend {
         &self.inner.coordinator
     }
 
-    /// Where numbers of sequences come from.
     pub(crate) fn blocks(&self) -> &Arc<Blocks> {
         &self.inner.blocks
     }

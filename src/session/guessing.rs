@@ -1,4 +1,4 @@
-//! Guessing passwords is slow: where several were wrong, the next ones are taken one after the other.
+//! Throttles password guessing: after several failures, attempts from the same address are serialized.
 
 use eddyline_env::clock;
 use parking_lot::Mutex;
@@ -8,16 +8,16 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::OwnedMutexGuard;
 
-/// A wrong password is answered so late.
+/// Delay before responding to a wrong password.
 const WRONG_PASSWORD_WAIT: Duration = Duration::from_millis(500);
-/// Wrong passwords from one place, from which on it has to wait for its turn.
+/// Failures from one address at which throttling starts.
 const FREE_FAILURES: u32 = 5;
-/// How long a place without further failures is remembered.
+/// How long an address is tracked after its last failure.
 const MEMORY: Duration = Duration::from_secs(60);
-/// Places that are remembered. Who has more of them has to be kept out elsewhere.
+/// Maximum tracked addresses. A more widely distributed attack must be blocked elsewhere.
 const MAX_PLACES: usize = 10_000;
 
-/// Where wrong passwords came from.
+/// Failed logins by client address.
 #[derive(Default)]
 pub(crate) struct Guesses(Mutex<BTreeMap<IpAddr, Place>>);
 
@@ -27,10 +27,10 @@ struct Place {
     turn: Arc<tokio::sync::Mutex<()>>,
 }
 
-/// The right to have a password checked; `None` inside: nobody has to wait there.
+/// Permission to check one password. It holds no lock if the address is not throttled.
 pub struct Turn(#[allow(dead_code)] Option<OwnedMutexGuard<()>>);
 
-/// An IPv6 network is one place: its owner has all addresses in it.
+/// Groups IPv6 addresses by network, because one client controls all addresses in it.
 fn place(peer: IpAddr) -> IpAddr {
     match peer.to_canonical() {
         IpAddr::V6(address) => IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() >> 64 << 64)),
@@ -51,7 +51,7 @@ impl Guesses {
         }
     }
 
-    /// A password was wrong: the answer has to wait.
+    /// Records a failure and delays the response.
     pub async fn failed(&self, peer: IpAddr) {
         {
             let mut places = self.0.lock();

@@ -1,8 +1,9 @@
 //! Statement execution, shared by the Postgres wire and REST: from text and parameters to a tag, batches and notices.
 //!
-//! Reading order: [`frontend`] (what all sessions share), [`session`] (one client), [`prepared`] (text to bound statements), [`run`] (bound statements to
-//! outcomes, a file for each kind), `write` (rows), `ddl` and `draft` (catalog changes), [`transaction`], `control` (advisory locks, NOTIFY), [`variables`], [`outcome`] (what a statement gives back), [`coordinator`] (what is asked of meta),
-//! [`registry`] (who is connected), [`feeds`] (who follows changes), [`budget`] (what clients may hold), [`audit`] (who did what), [`login`] with [`scram`], `tokens` and [`guessing`] (who may), [`tls`].
+//! Reading order: [`frontend`] (shared state), [`session`] (one client), [`prepared`] (binding), [`run`] (execution), `write` (DML),
+//! `ddl` and `session_catalog`, [`transaction`], `control` (advisory locks, NOTIFY), [`variables`], [`outcome`] (results), `meta_client`,
+//! `registry` (open sessions), [`feeds`], [`budget`] (client memory), `audit`, and for authentication [`login`], [`scram`], `tokens`,
+//! `login_throttle` and [`tls`].
 //! This crate speaks no protocol: parameters come in as Arrow arrays of one row, results go out as Arrow batches. Layer 5, see
 //! docs/decisions/0004-session-crate.md.
 

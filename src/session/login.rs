@@ -1,4 +1,4 @@
-//! Who a client is: nobody is asked while no user has a password; from the first one on everybody is.
+//! Authentication. It is off until the first user gets a password, and then required of every user.
 
 use crate::frontend::{Frontend, Protocol};
 use crate::guessing::{Guesses, Turn};
@@ -16,22 +16,22 @@ use ring::rand::SystemRandom;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// Passwords that are known to be right, for clients that send theirs with every request.
+/// Verified passwords are cached for clients that send one with every request.
 const REMEMBERED: usize = 1000;
 
-/// What a client that is not asked says of who it is.
+/// Credentials sent without a challenge.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Credentials {
-    /// A user's name, and his password.
+    /// A user name and a password.
     Password(String, String),
-    /// What CREATE TOKEN gave.
+    /// A token from CREATE TOKEN.
     Token(String),
 }
 
-/// What logins of a node share.
+/// A node's password cache and login throttle.
 pub(crate) struct Logins {
     key: hmac::Key,
-    /// By user: the verifier that a password fitted, and the password, signed.
+    /// By user: the verifier that matched, and an HMAC of the password.
     right: Mutex<BTreeMap<String, (String, hmac::Tag)>>,
     wrong: Guesses,
 }
@@ -44,13 +44,13 @@ impl Logins {
     }
 }
 
-/// The same for an unknown user, one without a password, and a wrong password.
+/// One error for an unknown user, a user without a password, and a wrong password.
 fn refused(user: &str) -> Error {
     Error::user(SqlState("28P01"), format!("password authentication failed for user \"{user}\""))
 }
 
 impl Frontend {
-    /// Gives `root` a password if it has none: a start of the server may say one.
+    /// Sets the initial password of `root` at startup, unless it has one.
     pub async fn set_first_password(&self, password: &str) -> Result<()> {
         let verifier = Some(Verifier::of(password)?.to_string());
         let options = RoleOptions { only_first: true, ..RoleOptions::default() };
@@ -58,7 +58,7 @@ impl Frontend {
         self.coordinator().change_catalog(change).await
     }
 
-    /// Whether nobody has to say who he is, as far as the cluster knows by now.
+    /// Whether authentication is off, according to the cluster's latest catalog.
     pub async fn is_open(&self) -> bool {
         if !self.catalog().asks_for_passwords() {
             self.coordinator().catch_up().await;
@@ -66,7 +66,7 @@ impl Frontend {
         !self.catalog().asks_for_passwords()
     }
 
-    /// How a user proves who he is; `None`: nobody has to.
+    /// Starts a SCRAM exchange; `None` if authentication is off.
     pub fn challenge(&self, user: &str) -> Result<Option<Exchange>> {
         let catalog = self.catalog();
         if !catalog.asks_for_passwords() {
@@ -75,7 +75,7 @@ impl Frontend {
         Exchange::new(self.verifier(&catalog, user)).map(Some)
     }
 
-    /// What tells a user's password; that of nobody looks the same, and fits none.
+    /// A user's verifier, or an indistinguishable mock that matches no password.
     fn verifier(&self, catalog: &Catalog, user: &str) -> Verifier {
         let valid = |role: &&Role| role.valid_until_ms.is_none_or(|end| clock::unix_millis() < end);
         let known = catalog.roles.get(user).filter(valid).and_then(|role| Verifier::parse(role.verifier.as_deref()?));
@@ -95,12 +95,12 @@ impl Frontend {
             .with_detail("User does not have CONNECT privilege."))
     }
 
-    /// Waits until somebody may try a password.
+    /// Waits until the throttle allows an attempt from this address.
     pub async fn login_turn(&self, peer: IpAddr) -> Turn {
         self.logins().wrong.turn(peer).await
     }
 
-    /// The answer to somebody who has not proved who he is.
+    /// Records a failed login and returns its error.
     pub async fn refuse_login(&self, user: &str, peer: IpAddr, protocol: Protocol) -> Error {
         metrics::counter!("eddyline_logins_refused_total").increment(1);
         tracing::warn!(user, %peer, "a login was refused");
@@ -110,7 +110,7 @@ impl Frontend {
         error
     }
 
-    /// Who sends these, or (`None`) nothing of that kind.
+    /// Authenticates a request and returns the user name.
     pub async fn user_of(&self, credentials: Option<Credentials>, peer: IpAddr) -> Result<String> {
         let catalog = self.catalog();
         if !catalog.asks_for_passwords() {

@@ -1,4 +1,4 @@
-//! `eddyline_raft_meta::Meta` as sessions ask it.
+//! The sessions' meta client, implemented over `eddyline_raft_meta::Meta`.
 
 use crate::coordinator::Coordinator;
 use async_trait::async_trait;
@@ -13,9 +13,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A name that is not known may be on its way here for so long.
+/// How long to wait for the local catalog to catch up with the leader's.
 const CATCH_UP: Duration = Duration::from_secs(1);
-/// How often DROP .. CASCADE starts again when something new came to depend on what goes.
+/// Attempts of DROP .. CASCADE while dependents are created concurrently.
 const CASCADE_ATTEMPTS: usize = 10;
 
 /// Meta's handle with the deadline of its waits.
@@ -62,7 +62,7 @@ impl Coordinator for MetaCoordinator {
         if self.meta.is_alone() {
             return false;
         }
-        // Its answer is not given here before all that it knew is known.
+        // The call returns only once this node has caught up with the leader's state.
         let _ = clock::timeout(CATCH_UP, self.meta.status()).await;
         true
     }
@@ -106,7 +106,7 @@ impl Coordinator for MetaCoordinator {
 
     async fn wait_collected(&self, job: JobId, generation: u64, epoch: Epoch) -> Result<()> {
         if !self.meta.is_alone() {
-            // What is collected and not yet committed cannot be seen here, and whether it is lost only the leader knows.
+            // Uncommitted epochs are not visible on this node, and only the leader knows whether they were rolled back.
             return self.wait_committed(job, generation, epoch).await;
         }
         let mut frontiers = self.meta.watch_frontiers();
@@ -164,7 +164,7 @@ fn with_dependents(catalog: &Catalog, relations: &[ObjectId]) -> Vec<ObjectId> {
         }
         next += 1;
     }
-    // What depends on others was created after them, so it has the larger number.
+    // A dependent is created after its inputs, so it has a larger ID.
     order.sort_unstable_by(|a, b| b.cmp(a));
     order
 }

@@ -1,4 +1,4 @@
-//! Numbers of sequences: taken from meta in blocks, so that not every row waits for the Raft log, and given one by one.
+//! Sequence values, reserved from meta in blocks so that not every row waits for the Raft log.
 
 use crate::coordinator::Coordinator;
 use crate::draft::SessionCatalog;
@@ -12,12 +12,12 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Numbers that are taken at a time, at least: as many as Postgres may skip after a crash.
+/// Minimum block size: the number of values that PostgreSQL may skip after a crash.
 const BLOCK: u64 = 32;
-/// How often somebody else may be faster.
+/// Maximum attempts under concurrent updates.
 const ATTEMPTS: usize = 1000;
 
-/// What is left of a block.
+/// The unused values of a block.
 #[derive(Default)]
 struct Open {
     next: i64,
@@ -25,7 +25,7 @@ struct Open {
     increment: i64,
 }
 
-/// The blocks that this front end has taken.
+/// The blocks that this frontend has reserved.
 pub(crate) struct Blocks {
     coordinator: Arc<dyn Coordinator>,
     open: Mutex<BTreeMap<ObjectId, Arc<tokio::sync::Mutex<Open>>>>,
@@ -50,7 +50,7 @@ impl Blocks {
         self.open.lock().entry(sequence).or_default().clone()
     }
 
-    /// What is left of a block is of a sequence that was altered.
+    /// Discards the cached block of an altered sequence.
     pub fn forget(&self, sequence: ObjectId) {
         self.open.lock().remove(&sequence);
     }
@@ -64,7 +64,7 @@ impl Blocks {
         Ok(if sequence.is_called { (next.saturating_sub(sequence.increment), true) } else { (next, false) })
     }
 
-    /// Changes a sequence; again, if somebody else has changed it at the same time.
+    /// Updates a sequence, retrying on conflict.
     async fn change<T>(&self, id: ObjectId, change: impl Fn(&Relation, &mut Sequence) -> Result<T>) -> Result<(T, i64)> {
         for _ in 0..ATTEMPTS {
             let catalog = self.coordinator.catalog();
@@ -92,7 +92,7 @@ impl Numbers for Blocks {
             let given = open.left.min((count - numbers.len()) as u64);
             for _ in 0..given {
                 numbers.push(open.next);
-                // Past the last number of a type there is no other, and nobody asks for it.
+                // A value that wraps is past the block's end and never used.
                 open.next = open.next.wrapping_add(open.increment);
             }
             open.left -= given;
@@ -126,7 +126,7 @@ fn set(relation: &Relation, sequence: &mut Sequence, value: i64, is_called: bool
     Ok(())
 }
 
-/// A session's numbers. Those of a sequence that its transaction has altered come from its own catalog.
+/// Allocates from the shared cache, or from the session's catalog if its transaction has altered the sequence.
 pub(crate) struct OwnNumbers {
     pub catalog: Arc<SessionCatalog>,
     pub blocks: Arc<Blocks>,

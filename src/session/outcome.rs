@@ -1,4 +1,4 @@
-//! What one statement gives back to the protocol that asked.
+//! The protocol-independent result of a statement.
 
 use crate::contained::contained_rows;
 use arrow::array::{Int32Array, RecordBatch};
@@ -67,7 +67,7 @@ impl Outcome {
         Outcome { schema: Some(schema), rows, ..Outcome::done(tag) }
     }
 
-    /// A statement whose rows are all there.
+    /// A result of one batch.
     pub fn batch(tag: Tag, batch: RecordBatch) -> Self {
         Outcome::rows(tag, batch.schema(), futures::stream::once(async move { Ok(batch) }).boxed())
     }
@@ -84,7 +84,7 @@ impl Outcome {
         self
     }
 
-    /// A panic among the rows is an error that ends them.
+    /// Converts a panic in the row stream to an error.
     pub(crate) fn contained(mut self, protocol: &'static str) -> Self {
         if self.schema.is_some() {
             self.rows = contained_rows(protocol, self.rows);
@@ -157,7 +157,7 @@ pub struct Notice {
     pub severity: Severity,
     /// SQLSTATE; `00000` for plain notices.
     pub sqlstate: &'static str,
-    /// What is to be told.
+    /// The message text.
     pub message: String,
 }
 

@@ -1,6 +1,6 @@
-//! Bound statements: made for one catalog and one set of settings, made again when either has changed.
+//! Prepared statements, rebound when the catalog or the settings change.
 //!
-//! `eddyline_sql` binds; this file tells it what the session knows.
+//! `eddyline_sql` does the binding; this module supplies the session's context.
 
 use crate::budget::Charge;
 use crate::frontend::Frontend;
@@ -22,13 +22,12 @@ pub struct Prepared {
     pub parameters: Vec<DataType>,
     /// Columns of the result; `None`: it returns no rows.
     pub result: Option<SchemaRef>,
-    /// What was prepared.
+    /// The parsed statement.
     pub statement: Statement,
     hints: Vec<Option<DataType>>,
     plan: Arc<Bound>,
     catalog_version: (u64, u64),
     settings: Arc<BTreeMap<String, String>>,
-    /// Its memory.
     _held: Option<Charge>,
 }
 
@@ -59,10 +58,10 @@ impl Prepared {
         matches!(&*self.plan, Bound::Transaction(statement) if crate::run::control::ends_failure(statement))
     }
 
-    /// What is to be carried out now: the plan, or a new one if the catalog or the settings have changed.
+    /// The cached plan, or a new one if the catalog or the settings have changed.
     pub(crate) fn current_plan(&self, session: &Session) -> Result<Arc<Bound>> {
         let unchanged = session.view.version() == self.catalog_version && Arc::ptr_eq(session.variables.all(), &self.settings);
-        // A sequence moves on without a new version of the catalog.
+        // Advancing a sequence does not change the catalog version.
         let has_position = |step: &DdlStep| matches!(step, DdlStep::Change(CatalogChange::SetSequence { .. }));
         if unchanged && !matches!(&*self.plan, Bound::Ddl(ddl) if ddl.steps.iter().any(has_position)) {
             return Ok(self.plan.clone());
@@ -112,7 +111,7 @@ fn kind(bound: &Bound) -> &'static str {
     }
 }
 
-/// Everything that binding needs of a session, without borrowing it.
+/// The catalog, settings and user that a statement is bound with.
 pub(crate) struct Binder<'a> {
     session: &'a Session,
     frontend: Frontend,
@@ -126,7 +125,7 @@ pub(crate) struct Binder<'a> {
 }
 
 impl<'a> Binder<'a> {
-    /// For a session as it is now.
+    /// Captures a session's current state.
     pub fn of(session: &'a Session) -> Self {
         let frontend = session.frontend.clone();
         let (version, catalog) = (session.view.version(), session.catalog());
@@ -143,16 +142,16 @@ impl<'a> Binder<'a> {
         Binder { session, frontend, settings, catalog, version, search_path, user, rebuilt: None }
     }
 
-    /// The same as if something else existed.
+    /// Like `of`, with a different catalog.
     pub fn in_catalog(session: &'a Session, catalog: Catalog) -> Self {
         Binder { catalog: Arc::new(catalog), ..Binder::of(session) }
     }
 
-    /// For the definition of a relation that is made once more: with its owner's privileges, whoever causes that.
+    /// For rebuilding a relation. Binds with its owner's privileges, not the current user's.
     pub fn for_relation(session: &'a Session, mut catalog: Catalog, relation: &'a Relation) -> Self {
         let search_path = vec![relation.schema_name.clone(), DEFAULT_SCHEMA.to_owned()];
         let user = catalog.acting_owner(relation).to_owned();
-        // Whether it may be in its schema was asked when it was made.
+        // CREATE on the schema was checked when the relation was first created.
         let schema = Object::Schema(relation.schema_name.clone());
         let mut rights = catalog.rights(&schema).into_owned();
         rights.change(&user, &[Right::Create], true);
@@ -163,7 +162,6 @@ impl<'a> Binder<'a> {
         binder
     }
 
-    /// What it binds in.
     pub fn catalog(&self) -> &Catalog {
         &self.catalog
     }
@@ -212,7 +210,7 @@ impl<'a> Binder<'a> {
             Some(relation) => context.rebind(parsed, relation, &self.session.catalog())?,
             None => eddyline_sql::bind(parsed, &context, hints)?,
         };
-        // A role may be gone or taken away since it was set; then it can only be given up.
+        // The current role may have been dropped or revoked. SET must still work, to leave it.
         if !matches!(kind(&bound), "set" | "transaction") {
             self.session.check_role(&self.catalog, self.session.user())?;
         }
@@ -292,17 +290,17 @@ pub(crate) fn json_plan() -> SchemaRef {
     Arc::new(Schema::new(vec![Field::new("QUERY PLAN", DataType::LargeBinary, true)]))
 }
 
-/// 26000.
+/// The error for an unknown prepared statement (26000).
 pub(crate) fn unknown_statement(name: &str) -> Error {
     Error::user(SqlState::INVALID_STATEMENT_NAME, format!("prepared statement \"{name}\" does not exist"))
 }
 
-/// The system's schemas, as the SQL front end asks for them.
+/// Provides system tables and functions to the binder.
 struct Hook<'a> {
     schemas: SystemSchemas,
     facts: SessionFacts<'a>,
     session: &'a Session,
-    /// Those of the session, made for the first one that asks.
+    /// The session's functions, built on first use.
     functions: OnceLock<Vec<Arc<ScalarUDF>>>,
 }
 

@@ -1,4 +1,4 @@
-//! Who is connected: numbers, cancel keys and what each session is doing.
+//! The registry of open sessions: IDs, cancel keys and current activity.
 
 use crate::frontend::{SessionInfo, SessionOptions};
 use crate::session::{CancelKey, TransactionStatus};
@@ -28,7 +28,7 @@ struct Sessions {
     closed: bool,
 }
 
-/// One session, as others may see it.
+/// The part of a session that other sessions can access.
 pub struct Entry {
     key: CancelKey,
     options: SessionOptions,
@@ -37,7 +37,7 @@ pub struct Entry {
     inbox: Arc<Inbox>,
 }
 
-/// What reaches a session from outside.
+/// A session's incoming notifications and termination request.
 #[derive(Default)]
 pub struct Inbox {
     state: Mutex<InboxState>,
@@ -54,7 +54,7 @@ struct InboxState {
 }
 
 impl Inbox {
-    /// The notifications that have arrived; an error: the connection has to end.
+    /// Takes the pending notifications. An error means that the connection must close.
     pub fn take(&self, with_notifications: bool) -> Result<Vec<Arc<Notification>>> {
         let mut state = self.state.lock();
         match &state.end {
@@ -108,7 +108,7 @@ struct Activity {
 }
 
 impl Registry {
-    /// A new session: one of `limit`, and of those that its user may have.
+    /// Registers a session, subject to the server's and the user's connection limits.
     pub fn open(&self, options: SessionOptions, limit: usize, of_user: Option<u32>) -> Result<Arc<Entry>> {
         let mut sessions = self.0.lock();
         if sessions.closed {
@@ -137,7 +137,7 @@ impl Registry {
         Ok(entry)
     }
 
-    /// A session ended.
+    /// Unregisters a session.
     pub fn close(&self, id: i32) {
         let mut sessions = self.0.lock();
         sessions.by_id.remove(&id);
@@ -171,14 +171,13 @@ impl Registry {
         self.entries().iter().map(|e| e.info()).collect()
     }
 
-    /// The same, to act on them.
+    /// Handles of all sessions.
     pub fn entries(&self) -> Vec<Arc<Entry>> {
         self.0.lock().by_id.values().cloned().collect()
     }
 }
 
 impl Entry {
-    /// Number and secret.
     pub fn key(&self) -> CancelKey {
         self.key
     }
@@ -192,7 +191,7 @@ impl Entry {
         &self.inbox
     }
 
-    /// What ends the statement that runs.
+    /// The cancel token of the running statement.
     pub fn cancel(&self) -> Cancel {
         self.activity.lock().cancel.clone()
     }
@@ -203,7 +202,7 @@ impl Entry {
         self.cancel().cancel(CancelReason::Shutdown);
     }
 
-    /// A statement starts; it is ended by the handle that is returned.
+    /// Records the start of a statement and returns its cancel token.
     pub fn start(&self, statement: &str) -> Cancel {
         let mut activity = self.activity.lock();
         // A shutdown outlives the statement; a cancel request that came too late does not hit the next one.

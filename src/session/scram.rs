@@ -1,5 +1,5 @@
-//! SCRAM-SHA-256 (RFC 5802 and 7677), the server's half: a client proves that it knows a password, and the server that it knows the verifier, and neither is
-//! sent. Who reads the verifier cannot log in with it.
+//! The server side of SCRAM-SHA-256 (RFC 5802 and 7677). The client proves that it knows the password, and the server that it knows
+//! the verifier; neither is sent. A verifier alone is not enough to log in.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -12,9 +12,9 @@ use subtle::ConstantTimeEq;
 
 /// The mechanism's name.
 pub const MECHANISM: &str = "SCRAM-SHA-256";
-/// The same, with the login bound to the TLS channel that it comes through: nobody in between can pass it on.
+/// The mechanism with channel binding, which stops a man in the middle from relaying the login.
 const BOUND: &str = "SCRAM-SHA-256-PLUS";
-/// What it is bound to: the server's certificate.
+/// The channel binding type: a hash of the server's certificate.
 const END_POINT: &str = "p=tls-server-end-point";
 const KEY_BYTES: usize = 32;
 const SALT_BYTES: usize = 16;
@@ -22,7 +22,7 @@ const NONCE_BYTES: usize = 18;
 /// As Postgres' `scram_iterations`.
 const ITERATIONS: NonZeroU32 = NonZeroU32::new(4096).expect("it is not zero");
 
-/// Tells the right password without telling it.
+/// The salted keys that are stored in place of a password.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Verifier {
     iterations: NonZeroU32,
@@ -47,7 +47,7 @@ fn hash(bytes: &[u8]) -> [u8; KEY_BYTES] {
 }
 
 impl Verifier {
-    /// Of a password.
+    /// Derives a verifier with a random salt.
     pub fn of(password: &str) -> Result<Self> {
         Ok(Self::with(password, random::<SALT_BYTES>()?.to_vec(), ITERATIONS))
     }
@@ -61,13 +61,13 @@ impl Verifier {
         Verifier { iterations, salt, stored_key, server_key: sign(&salted, b"Server Key") }
     }
 
-    /// For a user who does not exist: it looks like his to a client, each time the same, and no password fits.
+    /// A deterministic mock for an unknown user. It looks real to a client and matches no password.
     pub fn of_nobody(user: &str, secret: &[u8]) -> Self {
         let salt = sign(secret, user.as_bytes())[..SALT_BYTES].to_vec();
         Verifier { iterations: ITERATIONS, salt, stored_key: [0; KEY_BYTES], server_key: [0; KEY_BYTES] }
     }
 
-    /// As Postgres writes it; `None`: it is something else, a password for example.
+    /// Parses PostgreSQL's format; `None` for other text, such as a plain password.
     pub fn parse(text: &str) -> Option<Self> {
         let (head, keys) = text.strip_prefix(MECHANISM)?.strip_prefix('$')?.split_once('$')?;
         let (iterations, salt) = head.split_once(':')?;
@@ -81,7 +81,7 @@ impl Verifier {
         })
     }
 
-    /// Whether it is the password's.
+    /// Whether the password matches.
     pub fn fits(&self, password: &str) -> bool {
         let of_password = Self::with(password, self.salt.clone(), self.iterations);
         of_password.stored_key.ct_eq(&self.stored_key).into()
@@ -99,11 +99,11 @@ impl Display for Verifier {
 pub struct Exchange {
     verifier: Verifier,
     nonce: String,
-    /// What the client may bind its login to, if there is TLS.
+    /// Channel binding data, if the connection uses TLS.
     end_point: Option<Vec<u8>>,
-    /// Whether it chose to.
+    /// Whether the client chose channel binding.
     is_bound: bool,
-    /// How its first message begins, and what it is bound to.
+    /// The GS2 header followed by the channel binding data.
     binding: Vec<u8>,
     first_bare: String,
     server_first: String,
@@ -118,7 +118,7 @@ fn text(message: &[u8]) -> Result<&str> {
 }
 
 impl Exchange {
-    /// Against this verifier.
+    /// Starts an exchange with a random nonce.
     pub fn new(verifier: Verifier) -> Result<Self> {
         Ok(Self::with_nonce(verifier, BASE64.encode(random::<NONCE_BYTES>()?)))
     }
@@ -128,7 +128,7 @@ impl Exchange {
         Exchange { verifier, nonce, end_point: None, is_bound: false, binding: Vec::new(), first_bare, server_first }
     }
 
-    /// Offers to bind the login to a channel with this end point.
+    /// Offers channel binding with this certificate hash.
     pub fn over(self, end_point: Option<Vec<u8>>) -> Self {
         Exchange { end_point, ..self }
     }
@@ -138,7 +138,7 @@ impl Exchange {
         if self.end_point.is_some() { &[BOUND, MECHANISM] } else { &[MECHANISM] }
     }
 
-    /// The client's choice.
+    /// Accepts the mechanism that the client selected.
     pub fn choose(&mut self, mechanism: &str) -> Result<()> {
         if !self.mechanisms().contains(&mechanism) {
             return Err(Error::user(SqlState::PROTOCOL_VIOLATION, "client selected an invalid SASL authentication mechanism"));
@@ -156,7 +156,7 @@ impl Exchange {
         };
         let bound_to = match (binding, self.is_bound, &self.end_point) {
             ("n", false, _) | ("y", false, None) => &[][..],
-            // It could have, and was not told that it can here: somebody in between has left that out.
+            // A downgrade: the client supports channel binding but did not see our offer.
             ("y", false, Some(_)) => return Err(malformed("The client did not hear that its login can be bound to the channel.")),
             (END_POINT, true, Some(end_point)) => end_point,
             _ => return Err(malformed("The channel binding is not the one that was chosen.")),
@@ -165,7 +165,7 @@ impl Exchange {
         if !authorization.is_empty() {
             return Err(Error::unsupported("client uses authorization identity, but it is not supported"));
         }
-        // Whose password it is was said before, so the name in here does not count.
+        // The user name comes from the startup message; this one is ignored.
         let nonce = bare.strip_prefix("n=").and_then(|rest| rest.split_once(",r=")).map(|(_, rest)| rest.split(',').next().unwrap_or(rest));
         let nonce =
             nonce.filter(|n| !n.is_empty() && n.bytes().all(|b| b.is_ascii_graphic())).ok_or_else(|| malformed("It has no nonce."))?;
@@ -175,7 +175,7 @@ impl Exchange {
         Ok(self.server_first.clone())
     }
 
-    /// Checks the client's proof, and answers with the server's; `None`: it is not the password.
+    /// Verifies the client's proof and returns the server's; `None` for a wrong password.
     pub fn last(&self, message: &[u8]) -> Result<Option<String>> {
         let message = text(message)?;
         let (unproved, proof) = message.rsplit_once(",p=").ok_or_else(|| malformed("It has no proof."))?;
@@ -226,7 +226,7 @@ mod tests {
         exchange.first(FIRST).expect("well-formed");
         let wrong_proof = LAST.replace("p=dH", "p=dI");
         assert_eq!(exchange.last(wrong_proof.as_bytes()).expect("well-formed"), None);
-        // Replayed: this server has said another nonce. Downgraded: the client had said that it could bind the channel.
+        // A replay has a different nonce; a downgrade has a different channel binding flag.
         for wrong in
             [LAST.replace("$k0,p", "$k1,p"), LAST.replace("biws", "eSws"), LAST.replace(",p=", ",x=1,p="), "p=".into(), String::new()]
         {
@@ -259,7 +259,7 @@ mod tests {
         let exchange = with(BOUND, bound).expect("offered");
         let right = proof(&exchange, b"p=tls-server-end-point,,hash");
         assert!(exchange.last(right.as_bytes()).expect("well-formed").is_some());
-        // Passed on by somebody who shows the client a certificate of his own.
+        // Relayed by a man in the middle with a different certificate.
         assert!(exchange.last(proof(&exchange, b"p=tls-server-end-point,,other").as_bytes()).is_err());
         assert!(with(MECHANISM, "n,,n=,r=abc").is_ok(), "clients need not");
         assert!(with(MECHANISM, "y,,n=,r=abc").is_err(), "the offer was taken out");

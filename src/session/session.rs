@@ -41,13 +41,13 @@ pub use crate::prepared::Prepared;
 /// Tools connect to it to create other databases. Unless it was created, it is another name for the default one.
 const MAINTENANCE_DATABASE: &str = "postgres";
 
-/// Bytes of a text above which others do not wait for its planning.
+/// Longer SQL text is planned without blocking other sessions.
 const LONG_TEXT: usize = 250;
 
-/// Bytes of a text above which only a few are planned at a time.
+/// Longer SQL text is planned with limited concurrency.
 const LARGE_TEXT: usize = 16 << 10;
 
-/// Names a session to somebody who wants to cancel its statement.
+/// Identifies a session in a cancel request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CancelKey {
     /// Process id of BackendKeyData: the session's number, above 0.
@@ -56,16 +56,16 @@ pub struct CancelKey {
     pub secret: i32,
 }
 
-/// How long something may take, and the error that ends it.
+/// A timeout and its error.
 #[derive(Clone, Debug)]
 pub struct TimeLimit {
-    /// From now on.
+    /// The time allowed.
     pub time: Duration,
-    /// For the client.
+    /// Sent to the client on expiry.
     pub error: Error,
 }
 
-/// As ReadyForQuery says it.
+/// The status in ReadyForQuery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TransactionStatus {
     /// `I`: outside a transaction block.
@@ -108,7 +108,7 @@ impl Statement {
     }
 }
 
-/// See the module's documentation.
+/// The state of one client connection or HTTP request.
 pub struct Session {
     pub(crate) frontend: Frontend,
     pub(crate) entry: Arc<Entry>,
@@ -116,16 +116,16 @@ pub struct Session {
     pub(crate) variables: Variables,
     /// The schema of its temporary tables, if it has any.
     pub(crate) temporary: String,
-    /// What `set_config` has asked for; taken over before the next statement.
+    /// Pending `set_config` calls, applied before the next statement.
     pub(crate) setting_changes: SettingChanges,
-    /// Numbers of sequences.
+    /// The state of `currval` and `lastval`.
     pub(crate) numbers: Arc<SessionNumbers>,
     pub(crate) transaction: Transaction,
-    /// The catalog as it sees it.
+    /// The catalog, including uncommitted DDL.
     pub(crate) view: Arc<SessionCatalog>,
     /// Advisory locks and notifications.
     pub(crate) control: Arc<SessionControl>,
-    /// Of commits that no statement has asked for; they go with the next outcome.
+    /// Notices from implicit commits, sent with the next result.
     pub(crate) notices: Vec<Notice>,
     /// PREPARE name AS ...
     pub(crate) named: BTreeMap<String, Named>,
@@ -135,9 +135,9 @@ pub struct Session {
     pub(crate) wire_statements: WireStatements,
     /// The newest write of each job that the session has not waited for.
     pub(crate) unseen_writes: BTreeMap<JobId, (u64, Epoch)>,
-    /// What the session has read: it must not step back behind it silently.
+    /// The frontiers already read, to detect a rollback past them.
     pub(crate) seen: BTreeMap<JobId, Frontier>,
-    /// Where the times of its statements go, by their kind: finding a metric by its labels costs as much as reading a key.
+    /// Latency histograms by statement kind, cached because a lookup by labels costs as much as a point read.
     times: Vec<(&'static str, metrics::Histogram)>,
 }
 
@@ -166,7 +166,7 @@ impl Session {
         let variables = Variables::new(&options.user, &frontend.limits().session_defaults, &options.settings)?;
         let of_user = frontend.catalog().roles.get(&options.user).and_then(|role| role.max_sessions);
         let entry = frontend.registry().open(options, frontend.limits().max_sessions, of_user)?;
-        // Each HTTP request is a session: only those that were refused are noted.
+        // Each HTTP request is a session, so only its failed logins are audited.
         if entry.options().protocol == Protocol::Postgres {
             frontend.audit().login(&entry.options().user, &entry.options().peer, Protocol::Postgres.name(), None);
         }
@@ -203,7 +203,7 @@ impl Session {
         &self.entry.options().database
     }
 
-    /// What exists for it: its database, after the changes of its transaction.
+    /// The catalog of the session's database, including uncommitted DDL.
     pub fn catalog(&self) -> Arc<Catalog> {
         self.view.catalog()
     }
@@ -217,7 +217,7 @@ impl Session {
         self.frontend.vault().reveal(spec, &self.view.stored().secrets)
     }
 
-    /// What reaches it from outside: notifications, and the order to end.
+    /// Incoming notifications and termination requests.
     pub fn inbox(&self) -> Arc<Inbox> {
         self.entry.inbox().clone()
     }
@@ -227,7 +227,7 @@ impl Session {
         self.entry.key()
     }
 
-    /// Pays for what the client makes the server hold.
+    /// The client's memory account.
     pub fn account(&self) -> &Account {
         &self.account
     }
@@ -242,7 +242,7 @@ impl Session {
         self.transaction.fail();
     }
 
-    /// How long the client may say nothing; then its connection has to end, for it keeps locks and old rows from others. `None`: as long as it likes.
+    /// The idle timeout that applies now, if any. An idle client can hold locks and pin old row versions.
     pub fn silence_limit(&self) -> Option<TimeLimit> {
         let (variable, sqlstate, what) = match self.transaction_status() {
             TransactionStatus::Idle => ("idle_session_timeout", "57P05", "idle-session"),
@@ -253,7 +253,7 @@ impl Session {
         })
     }
 
-    /// How long a statement may take; `None`: as long as it needs.
+    /// The statement timeout, if any.
     pub fn statement_limit(&self) -> Option<TimeLimit> {
         self.limit("statement_timeout", || CancelReason::Timeout.error())
     }
@@ -263,17 +263,17 @@ impl Session {
         (millis > 0).then(|| TimeLimit { time: Duration::from_millis(millis), error: error() })
     }
 
-    /// Whose rights count: the user, or what SET ROLE has said.
+    /// `current_user`: the login user, or the role from SET ROLE.
     pub fn user(&self) -> &str {
         self.variables.get("role").filter(|role| *role != NO_ROLE).unwrap_or(self.login())
     }
 
-    /// The user who has connected.
+    /// `session_user`: the login user.
     pub(crate) fn login(&self) -> &str {
         &self.entry.options().user
     }
 
-    /// Whether the user may have the rights of a role.
+    /// Fails unless the user may assume a role.
     pub(crate) fn check_role(&self, catalog: &Catalog, role: &str) -> Result<()> {
         if role == self.login() || role == NO_ROLE {
             return Ok(());
@@ -302,14 +302,14 @@ impl Session {
         Timer { start: clock::now(), histogram: self.times[at].1.clone() }
     }
 
-    /// A statement has failed. Classes of SQLSTATEs are few, and tell a user's mistake from trouble of the server.
+    /// Records a failure by SQLSTATE class, which has low cardinality and separates user errors from server errors.
     fn failed(&self, error: &Error) {
         self.transaction.fail();
         let class = error.sqlstate().0.get(..2).unwrap_or_default();
         metrics::counter!("eddyline_sql_errors_total", "protocol" => self.protocol(), "class" => class.to_owned()).increment(1);
     }
 
-    /// What all sessions share.
+    /// The state shared by all sessions.
     pub fn frontend(&self) -> &Frontend {
         &self.frontend
     }
@@ -336,7 +336,7 @@ impl Session {
         self.cursors.get(name).map(Cursor::schema).or_else(|| self.feeds.get(name).map(FeedCursor::schema)).cloned()
     }
 
-    /// Tells that the protocol keeps, or no longer keeps, a prepared statement of this name, so that EXECUTE and DEALLOCATE find it.
+    /// Registers or removes a protocol-level prepared statement, for EXECUTE and DEALLOCATE.
     pub fn note_wire_statement(&mut self, name: &str, prepared: Option<Arc<Prepared>>) {
         self.wire_statements.set(name, prepared);
     }
@@ -425,7 +425,7 @@ impl Session {
         outcome.map(|outcome| self.for_client(outcome.with_notices(notices)).contained(self.protocol()).guarded_by((timer, deadline)))
     }
 
-    /// The statements that follow, of one text or up to a Sync, are one transaction, unless they say BEGIN and COMMIT themselves.
+    /// Begins the implicit transaction of a multi-statement query, or of the messages up to a Sync.
     pub fn begin_text(&mut self) {
         self.begin_own();
     }
@@ -440,7 +440,7 @@ impl Session {
         is_new
     }
 
-    /// The text is over: what its statements have changed is written, or forgotten if one has failed.
+    /// Commits the implicit transaction, or rolls it back if a statement failed.
     pub async fn end_text(&mut self) -> Result<()> {
         if !self.transaction.is_implicit() {
             return Ok(());
@@ -480,7 +480,7 @@ impl Session {
         result
     }
 
-    /// The same for a request that may come twice: its rows are inserted once.
+    /// Like `insert`, but idempotent: a retried request inserts nothing.
     pub async fn insert_once(&mut self, table: &Relation, columns: &[String], rows: RecordBatch, request: Request<'_>) -> Result<Done> {
         let cancel = self.entry.start(&format!("INSERT INTO {}", table.name));
         let _timer = self.timer("insert");
@@ -490,7 +490,7 @@ impl Session {
         result
     }
 
-    /// Where a relation is: with the same answer to the same question at two times nothing has changed in between. `None`: it is not kept, but computed.
+    /// The epoch at which a relation would be read; equal epochs imply equal rows. `None` if it is not stored.
     pub async fn epoch_of(&mut self, relation: &Relation) -> Result<Option<Epoch>> {
         let cancel = self.entry.start(&format!("epoch of {}", relation.name));
         let epoch = contained_future(self.protocol(), crate::run::lookup::epoch_of(self, relation, &cancel)).await;

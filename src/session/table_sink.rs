@@ -1,6 +1,6 @@
 //! The writer of `CREATE SINK .. INTO table`.
 //!
-//! A batch is one transaction. It also writes the sink's position, as a row among the table's request keys (see [`crate::run::once`]), so
+//! A batch is one transaction. It also writes the sink's position, as a row among the table's idempotency keys, so
 //! each change is applied exactly once.
 //!
 //! The rows of an epoch have no order, and neither have those of a backfill. In a table with a watermark, the batches of such a group
@@ -35,7 +35,7 @@ use std::time::Duration;
 
 /// Changes of one transaction.
 const BATCH_ROWS: usize = 1 << 15;
-/// How often a writer looks whether its sink's backfill is complete.
+/// How often a writer checks whether its sink's backfill is complete.
 const BACKFILL_POLL: Duration = Duration::from_millis(50);
 
 /// Opens the writer of a sink whose target is a table.
@@ -73,11 +73,11 @@ struct TableWriter {
 struct Progress {
     /// The sink's column that fills the table's watermarked one without a conversion.
     time_column: Option<usize>,
-    /// In that column. [`ENDED`]: it has no watermark, and sets no limit.
+    /// The watermark of that column. [`ENDED`] if it has none, which sets no limit.
     event_time: i64,
-    /// Among the rows that were written.
+    /// The highest event time written.
     highest: i64,
-    /// The event time that the table was told last.
+    /// The last event time passed to the table.
     released: i64,
 }
 
@@ -153,7 +153,7 @@ impl TableWriter {
         Ok(Prepared { inserts, deletes })
     }
 
-    /// The rows that the table rejects, found by halving.
+    /// Finds the rows that the table rejects, by bisection.
     async fn rejected(&self, target: &Target, changes: &Changes) -> Result<Vec<(usize, Error)>> {
         let (mut open, mut rejected) = (vec![(0, changes.kinds.len())], Vec::new());
         while let Some((from, count)) = open.pop() {
@@ -180,7 +180,7 @@ impl TableWriter {
         let (_, found) = RelationReader::new(&serving.pin(&[keys.id], Freshness::Latest)?, keys.id)?.get(&stored, &[2]).await?;
         let before = found.column(0).as_primitive::<Int64Type>().iter().next().flatten();
         let number = |n: Option<i64>| Arc::new(Int64Array::from(vec![n])) as ArrayRef;
-        // The time is one that no sweep reaches.
+        // The maximum timestamp keeps the row from expiring.
         let row = [("key", key.clone()), ("body", key), ("rows", number(value(before))), ("at", number(Some(i64::MAX)))];
         let written = from_given(&keys, RecordBatch::try_from_iter(row)?, &target.cancel)?;
         target.session.transaction.keep(held);
@@ -234,7 +234,7 @@ impl SinkWriter for TableWriter {
             clock::sleep(BACKFILL_POLL).await;
         }
         let mut target = self.target()?;
-        // An earlier writer's transaction may still be on its way. It is in the same queue, so it is decided when this one is committed.
+        // An earlier writer's transaction may be in flight. It is in the same queue, so it is decided when this one commits.
         target.session.begin_text();
         self.exchange(&mut target, &format!("{} opened", self.opening.name), |times| Some(times.unwrap_or(0) + 1)).await?;
         commit::end_block(&mut target.session, &target.cancel).await?;

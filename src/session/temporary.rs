@@ -1,4 +1,4 @@
-//! Temporary tables. They go with their session; those of a process that was killed go when the next one starts.
+//! Temporary tables are dropped when their session ends, or at the next start after a crash.
 
 use crate::coordinator::Coordinator;
 use crate::frontend::Frontend;
@@ -6,23 +6,23 @@ use eddyline_env::{random, spawn};
 use eddyline_protocol::catalog::{CatalogChange, TEMPORARY};
 use eddyline_types::{NodeId, ObjectId, Result};
 
-/// How the schemas of a node's sessions begin.
+/// The name prefix of a node's temporary schemas.
 fn prefix(node: NodeId) -> String {
     if node == NodeId::default() { TEMPORARY.to_owned() } else { format!("{TEMPORARY}{node}_") }
 }
 
-/// The schema of a new session: no other session has had one of this name, before a restart neither.
+/// A schema name for a new session, unique across restarts.
 pub(crate) fn schema_name(node: NodeId) -> String {
     format!("{}{}", prefix(node), random::next_u64())
 }
 
-/// Drops a schema with all that is in it; there may be none.
+/// Drops a schema and its contents, if it exists.
 pub(crate) async fn drop_schema(coordinator: &dyn Coordinator, schema: &str) -> Result<()> {
     let catalog = coordinator.catalog();
     if !catalog.schemas.iter().any(|s| s == schema) {
         return Ok(());
     }
-    // What depends on another has the greater number.
+    // Dependents have larger IDs.
     let relations: Vec<ObjectId> = catalog.relations.values().rev().filter(|r| r.schema_name == schema).map(|r| r.id).collect();
     if !relations.is_empty() {
         coordinator.drop_relations(relations, true).await?;
@@ -31,7 +31,7 @@ pub(crate) async fn drop_schema(coordinator: &dyn Coordinator, schema: &str) -> 
 }
 
 impl Frontend {
-    /// Drops temporary tables in the background: all of this node and what it has staged, or those of a session that has ended.
+    /// Drops one session's temporary schema in the background; with `None`, all temporary and staged relations of this node.
     pub fn drop_temporary(&self, of: Option<&str>) {
         if of.is_none() {
             self.discard_staged(None, std::time::Duration::ZERO);

@@ -1,4 +1,4 @@
-//! Sessions over a store in memory, with a fake in the place of meta and actors: it writes what DML gives it into the table at once.
+//! Session tests over an in-memory store. A fake replaces meta and the actors, and applies DML immediately.
 
 use crate::coordinator::Coordinator;
 use crate::frontend::{Frontend, FrontendParts, Limits, Protocol, SessionOptions};
@@ -417,7 +417,7 @@ async fn a_reader_is_told_once_when_what_it_saw_was_rolled_back() {
     set(1, 1);
     assert_eq!(fails(&mut s, "SELECT * FROM t").await.sqlstate(), SqlState::SERIALIZATION_FAILURE);
     assert_eq!(rows(&mut s, "SELECT * FROM t").await, "1");
-    // What is committed may be read before the frontier is told so. Nothing of it is lost when the job starts again.
+    // A commit may be read before the frontier reports it. A restart of the job does not roll it back.
     let delta = {
         let state = cluster.state.lock();
         let tables = state.catalog.jobs.values().flat_map(|job| &job.graph.tables);
@@ -467,7 +467,7 @@ async fn psql_and_drivers_are_answered() {
     assert_eq!(shown(s.execute(&prepared, &parameters).await.expect("rows")).await.expect("rows"), "16385");
 }
 
-/// What psql, drivers and tools send when they look around.
+/// The introspection queries of psql, drivers and tools.
 #[tokio::test]
 async fn psql_finds_relations_columns_and_indexes() {
     let (mut s, _) = session().await;

@@ -1,4 +1,4 @@
-//! Who the server is to its clients: a certificate, which is read again when its files have changed. Connections keep the one that they began with.
+//! TLS for client connections. The certificate is reloaded when its files change; open connections are unaffected.
 
 use eddyline_env::clock;
 use eddyline_rpc::pem;
@@ -13,23 +13,23 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-/// How often the files are looked at, while clients connect.
+/// Minimum time between checks of the files.
 const LOOK: Duration = Duration::from_secs(1);
-/// What Postgres clients that begin with TLS right away ask for.
+/// The ALPN protocol of direct TLS connections.
 const POSTGRES: &[u8] = b"postgresql";
 
 /// PEM files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientTls {
-    /// The server's certificate, with those between it and the authority behind it.
+    /// The server's certificate, followed by any intermediates.
     pub certificate: PathBuf,
     /// Its private key.
     pub key: PathBuf,
-    /// Authorities that must have signed a certificate of each client; `None`: clients need none.
+    /// CA certificates for verifying clients; `None` if client certificates are not required.
     pub authority: Option<PathBuf>,
 }
 
-/// See the module's documentation.
+/// The server's certificate, with automatic reloading.
 pub struct ServerTls {
     files: ClientTls,
     current: Mutex<Current>,
@@ -41,14 +41,13 @@ struct Current {
     changed: Changed,
 }
 
-/// When the files were written.
 type Changed = [Option<SystemTime>; 2];
 
 /// A certificate, ready for use.
 pub struct Identity {
     /// For the Postgres wire.
     pub config: Arc<ServerConfig>,
-    /// What clients bind their login to (`tls-server-end-point`): a hash of the certificate. `None`: there is none for how it is signed.
+    /// The certificate hash for channel binding (`tls-server-end-point`); `None` for an unsupported signature algorithm.
     pub end_point: Option<Vec<u8>>,
     certified: Arc<CertifiedKey>,
 }
@@ -61,19 +60,19 @@ impl ServerTls {
         Ok(Arc::new(ServerTls { files, current: Mutex::new(current) }))
     }
 
-    /// Whether clients must use it: who has to show a certificate cannot do so in the clear.
+    /// Whether TLS is mandatory, which it is with client certificates.
     pub fn is_required(&self) -> bool {
         self.files.authority.is_some()
     }
 
-    /// The certificate of now.
+    /// The current certificate.
     pub fn identity(&self) -> Arc<Identity> {
         let mut current = self.current.lock();
         if current.looked.elapsed() >= LOOK {
             current.looked = clock::now();
             let changed = written(&self.files);
             if changed != current.changed {
-                // One of two files may have come first: then the next look finds them both.
+                // If only one of the two files was replaced yet, the next check retries.
                 match identity(&self.files) {
                     Ok(identity) => {
                         tracing::info!(certificate = %self.files.certificate.display(), "clients see another certificate from now on");
@@ -121,7 +120,7 @@ fn config(files: &ClientTls, certificate: Arc<dyn ResolvesServerCert>) -> Result
     Ok(builder.with_cert_resolver(certificate))
 }
 
-/// The parts of a DER value (X.690): what is in the first one, and what follows it.
+/// Splits DER (X.690) into the first value's contents and the remaining bytes.
 fn parts(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (length, rest) = bytes.get(1..)?.split_first()?;
     let (length, rest) = match length {
@@ -159,7 +158,7 @@ pub fn end_point(certificate: &[u8]) -> Option<Vec<u8>> {
     Some(digest::digest(hash, certificate).as_ref().to_vec())
 }
 
-/// Gives each new connection the certificate of then.
+/// Resolves the current certificate for each new connection.
 struct Newest(Arc<ServerTls>);
 
 impl Debug for Newest {

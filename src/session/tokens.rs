@@ -1,4 +1,4 @@
-//! Tokens: what programs show over HTTP in place of a name and a password. Only a digest of them is kept.
+//! Bearer tokens for HTTP. Only their digests are stored.
 
 use crate::outcome::Outcome;
 use crate::run::settings::texts;
@@ -15,9 +15,9 @@ use eddyline_sql::statement::CreateToken;
 use eddyline_types::Result;
 use ring::digest::{SHA256, digest};
 
-/// Tokens begin so, that they are found where they should not be.
+/// Makes leaked tokens easy to scan for.
 const PREFIX: &str = "eddy_";
-/// How long one is good for if its statement says nothing of it.
+/// The default lifetime.
 const LIFETIME_MS: u64 = 90 * 24 * 3600 * 1000;
 /// Columns of the answer to CREATE TOKEN.
 pub(crate) const COLUMNS: [&str; 1] = ["token"];
@@ -26,14 +26,14 @@ fn digest_of(text: &str) -> [u8; 32] {
     digest(&SHA256, text.as_bytes()).as_ref().try_into().expect("SHA-256 has 32 bytes")
 }
 
-/// Whom a token stands for.
+/// The user that a token authenticates.
 pub(crate) fn user_of<'a>(catalog: &'a Catalog, text: &str) -> Option<&'a str> {
     let (digest, now) = (digest_of(text), clock::unix_millis());
     let found = catalog.tokens.values().find(|token| token.digest == digest);
     found.filter(|token| token.is_valid(now)).map(|token| token.user.as_str())
 }
 
-/// The only time that it is shown.
+/// CREATE TOKEN. The token is returned once and cannot be retrieved later.
 pub(crate) async fn create(session: &mut Session, new: &CreateToken, cancel: &Cancel) -> Result<Outcome> {
     const TAG: &str = "CREATE TOKEN";
     let text = format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(random::<32>()?));

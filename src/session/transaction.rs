@@ -1,7 +1,7 @@
 //! The state of a transaction block.
 //!
-//! Its row changes are collected and laid over what its own statements read; its catalog changes are in [`crate::draft`]. At COMMIT both take effect
-//! together, for every reader and every view. What it has locked stays locked until then. Views show its rows after COMMIT only.
+//! Row changes are buffered and overlay its own reads; catalog changes are in `session_catalog`. COMMIT applies both atomically for every
+//! reader and view, and locks are held until then. Materialized views show its rows only after COMMIT.
 
 use crate::budget::Charge;
 use crate::session::TransactionStatus;
@@ -24,35 +24,35 @@ const MAX_BYTES: usize = 512 << 20;
 #[derive(Default)]
 pub struct Transaction {
     open: bool,
-    /// Nobody said BEGIN: it is for one statement, one text, or the messages up to a Sync.
+    /// Started without BEGIN, for one statement, one query string, or the messages up to a Sync.
     implicit: bool,
     failed: AtomicBool,
     /// `None` outside a block: the session's default applies.
     read_only: Option<bool>,
     has_queried: bool,
     changes: Changes,
-    /// How often rows were collected.
+    /// Number of buffered writes.
     writes: u64,
-    /// With how many savepoints there were when each was taken.
+    /// Each guard with the savepoint depth at which it was acquired.
     locks: Mutex<Vec<(usize, Held)>>,
     savepoints: Vec<Savepoint>,
     /// Memory of the changes.
     held: Vec<Charge>,
     pub(crate) isolation: Isolation,
-    /// From REPEATABLE READ on: what all its statements read.
+    /// The snapshot for REPEATABLE READ and SERIALIZABLE.
     pub(crate) snapshot: Option<ReadPoint>,
-    /// With SERIALIZABLE.
+    /// The read set for SERIALIZABLE.
     pub(crate) read_log: Option<Arc<ReadLog>>,
     /// Tables that it has read ahead of their last checkpoint.
     pub(crate) read_early: BTreeSet<ObjectId>,
     pub(crate) deferred: Deferred,
-    /// Names what it stages, once there is something.
+    /// The ID under which it stages relations, assigned on first use.
     pub(crate) staging: Option<u64>,
-    /// What it has staged: nobody else can write that.
+    /// Its staged relations, which no other session can write.
     pub(crate) created: Vec<ObjectId>,
     /// Tables with ON COMMIT DROP.
     pub(crate) dropped_at_commit: Vec<ObjectId>,
-    /// Tables whose writers it keeps out.
+    /// Tables locked against other writers.
     pub(crate) exclusive: BTreeSet<ObjectId>,
     /// What its rows do to the watermarks of their tables.
     pub(crate) watermark: eddyline_protocol::watermark::WatermarkEffect,
@@ -78,7 +78,7 @@ pub(crate) struct SessionMark {
 }
 
 impl Transaction {
-    /// As ReadyForQuery says it.
+    /// The status for ReadyForQuery.
     pub fn status(&self) -> TransactionStatus {
         match (self.open && !self.implicit, self.has_failed()) {
             (true, true) => TransactionStatus::Failed,
@@ -87,12 +87,12 @@ impl Transaction {
         }
     }
 
-    /// BEGIN, in a block that nobody began. `false`: somebody did.
+    /// Makes an implicit transaction explicit. Returns `false` if it already was.
     pub fn make_explicit(&mut self) -> bool {
         std::mem::replace(&mut self.implicit, false)
     }
 
-    /// Begins a block that nobody has asked for.
+    /// Begins an implicit transaction.
     pub fn begin_implicit(&mut self, read_only: bool, isolation: Isolation) {
         if !self.open {
             (self.open, self.implicit, self.read_only, self.isolation) = (true, true, Some(read_only), isolation);
@@ -104,12 +104,12 @@ impl Transaction {
         self.open
     }
 
-    /// Whether nobody said BEGIN.
+    /// Whether it started without BEGIN.
     pub fn is_implicit(&self) -> bool {
         self.implicit
     }
 
-    /// A statement failed: the block will be rolled back, to its last savepoint at least. Nobody has to wait for the client to say so.
+    /// Marks the transaction as failed. Locks since the last savepoint are released without waiting for ROLLBACK.
     pub fn fail(&self) {
         if !self.failed.fetch_or(self.open, Ordering::AcqRel) {
             let lost = self.savepoints.len();
@@ -189,7 +189,7 @@ impl Transaction {
         self.writes
     }
 
-    /// What it has collected, and its locks.
+    /// The write set and the locks.
     pub fn into_writes(self) -> (Changes, Option<Held>) {
         let locks = self.locks.into_inner().into_iter().map(|(_, held)| held).reduce(|mut all, held| {
             all.merge(held);
@@ -198,7 +198,7 @@ impl Transaction {
         (self.changes, locks)
     }
 
-    /// A table is gone, and with it what was to be changed in it.
+    /// Discards the pending changes of a dropped table.
     pub fn forget(&mut self, table: ObjectId) {
         self.changes.forget(table);
     }
@@ -214,7 +214,7 @@ impl Transaction {
         found.ok_or_else(|| Error::user(SqlState("3B001"), format!("savepoint \"{name}\" does not exist")))
     }
 
-    /// ROLLBACK TO SAVEPOINT: the savepoint stays, an error since then is forgiven, and locks since then are given back.
+    /// ROLLBACK TO SAVEPOINT: keeps the savepoint, clears the failed state and releases later locks.
     pub(crate) fn rollback_to(&mut self, name: &str) -> Result<SessionMark> {
         let at = self.find(name)?;
         self.savepoints.truncate(at + 1);

@@ -13,7 +13,7 @@ enum Kind {
     Text,
     Bool,
     Integer,
-    /// An integer from the first to the second.
+    /// An integer within inclusive bounds.
     Range(i64, i64),
     /// A duration: milliseconds, or a number with ms, s, min, h.
     Millis,
@@ -41,7 +41,7 @@ const fn reported(name: &'static str, default: &'static str, kind: Kind, descrip
 /// The version of Postgres whose catalog and behaviour clients may expect.
 pub const SERVER_VERSION: &str = "15.0";
 
-/// For what only tunes PostgreSQL's planner, storage or log.
+/// The description of settings that only tune PostgreSQL's planner, storage or log.
 const NO_EFFECT: &str = "Accepted; it cannot change a result.";
 
 const ISOLATION: Kind = Kind::Choice(&["read committed", "read uncommitted", "repeatable read", "serializable"]);
@@ -213,7 +213,7 @@ fn spelling(name: &'static str) -> &'static str {
 pub struct Variables {
     /// Effective values by lower-case name; shared with statements that were bound with them.
     values: Arc<BTreeMap<String, String>>,
-    /// The same by hash, each also as a duration. Every statement reads a dozen of them.
+    /// A hash index of `values` with parsed durations. Every statement reads a dozen of them.
     hashed: OnceLock<foldhash::HashMap<String, (String, u64)>>,
     /// What RESET goes back to.
     initial: Arc<BTreeMap<String, String>>,
@@ -221,14 +221,14 @@ pub struct Variables {
     local: BTreeMap<String, Option<String>>,
     /// Values at the start of the transaction, for ROLLBACK.
     saved: Option<Arc<BTreeMap<String, String>>>,
-    /// What the client was told.
+    /// The values last sent in ParameterStatus.
     told: BTreeMap<&'static str, String>,
-    /// The values as they were then: while nobody has changed them there is nothing to compare.
+    /// `values` at that time. While the pointer is the same, the comparison is skipped.
     told_of: Option<Arc<BTreeMap<String, String>>>,
 }
 
 impl Variables {
-    /// Defaults, then the server's, then what the client said when it connected. Errors: 42704 for an unknown name, 22023 for a bad value.
+    /// Applies built-in defaults, server defaults, then startup parameters. Errors: 42704 for an unknown name, 22023 for a bad value.
     pub fn new(user: &str, defaults: &[(String, String)], given: &[(String, String)]) -> Result<Self> {
         let mut values: BTreeMap<String, String> = SPECS.iter().map(|s| (s.name.to_owned(), s.default.to_owned())).collect();
         values.insert("session_authorization".into(), user.to_owned());
@@ -341,7 +341,7 @@ impl Variables {
 
     /// A transaction starts.
     pub fn begin(&mut self) {
-        // A text that says BEGIN is a transaction from its first statement on.
+        // A query string that contains BEGIN is a transaction from its first statement.
         if self.saved.is_none() {
             self.saved = Some(self.values.clone());
             self.local.clear();
@@ -378,7 +378,7 @@ impl Variables {
         listed.map(|(s, value)| (spelling(s.name), value.clone(), s.description)).collect()
     }
 
-    /// Reported variables whose value the client has not been told.
+    /// The reported variables that changed since the last call.
     pub fn take_reported(&mut self) -> Vec<(&'static str, String)> {
         let mut changed = Vec::new();
         if self.told_of.as_ref().is_some_and(|told| Arc::ptr_eq(told, &self.values)) {
@@ -396,7 +396,7 @@ impl Variables {
     }
 }
 
-/// Lower case, and RisingWave's and SQL's other names for the same thing.
+/// Lowercases a name and resolves RisingWave and SQL aliases.
 fn canonical(name: &str) -> String {
     match name.to_lowercase().as_str() {
         "time zone" | "time_zone" => "timezone".into(),

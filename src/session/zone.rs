@@ -1,4 +1,4 @@
-//! The session's time zone at the edges of a statement. Inside, every `timestamptz` is labelled UTC.
+//! Applies the session time zone to parameters and results. Internally every `timestamptz` is labelled UTC.
 
 use crate::outcome::Outcome;
 use crate::session::Session;

@@ -1,6 +1,6 @@
 //! Runs direct plans on the session's own thread. `range` reads in key order, `nearest` by a vector index.
 //!
-//! A run gives up when it reads too much, or meets anything that its plan did not foresee. The query engine then answers, also with the right error.
+//! A run falls back to the query engine when it exceeds its limits or hits an unsupported case. The engine also produces the proper errors.
 
 mod nearest;
 mod range;
@@ -32,7 +32,7 @@ enum Stop {
 
 impl From<Error> for Stop {
     fn from(error: Error) -> Self {
-        // The engine would wait for the store once more.
+        // After a storage error a fallback would only wait for the store again.
         if matches!(error.kind(), ErrorKind::User | ErrorKind::Internal) { Stop::ForEngine } else { Stop::Failed(error) }
     }
 }
@@ -103,7 +103,7 @@ fn key_type(reader: &RelationReader, at: usize) -> &DataType {
     reader.desc().schema.field(reader.desc().key[at].column).data_type()
 }
 
-/// Values as those of a key column. An integer that it cannot hold becomes NULL, and so matches nothing.
+/// Casts values to a key column's type. An integer out of range becomes NULL and matches nothing.
 fn as_key(values: ArrayRef, of: &DataType) -> Step<ArrayRef> {
     match values.data_type() {
         same if same == of => Ok(values),
@@ -148,7 +148,7 @@ impl DirectRun<'_> {
         if self.rows > MAX_ROWS || self.bytes > MAX_BYTES { Err(Stop::ForEngine) } else { Ok(()) }
     }
 
-    /// The rows for some values of the first key columns, each with the number of its value. These ascend.
+    /// Looks up key prefixes. Returns the rows and, in ascending order, the index of each row's prefix.
     async fn find(&mut self, read: &DirectRead, values: Vec<ArrayRef>, count: usize, is_set: bool) -> Step<(Vec<u32>, Joined)> {
         self.spend(count, None)?;
         let (reader, columns) = self.reader(read)?;
@@ -198,7 +198,7 @@ impl DirectRun<'_> {
         Ok(self.find(read, values, count, count > 1).await?.1)
     }
 
-    /// One condition after the other, each for the rows that are left.
+    /// Applies the conditions in order, each only to the surviving rows.
     fn filtered(&self, mut rows: Joined, conditions: &[Formula]) -> Step<Joined> {
         for condition in conditions {
             let holds = self.values([condition], &rows.columns, rows.rows)?.remove(0);
@@ -240,7 +240,7 @@ impl DirectRun<'_> {
         Ok(all)
     }
 
-    /// What the joins and conditions make of some first rows.
+    /// Applies the plan's joins and filters to rows of its first relation.
     async fn completed(&mut self, plan: &DirectPlan, first: Joined) -> Step<Joined> {
         let mut rows = self.filtered(first, &plan.first_filters)?;
         for join in &plan.joins {

@@ -10,7 +10,7 @@ use eddyline_types::{KeyCodec, KeyField};
 use std::collections::HashSet;
 use std::sync::Arc;
 
-/// What a session searches with.
+/// A session's vector search settings.
 pub struct VectorSearch {
     /// The graphs of this frontend.
     pub replicas: Arc<Replicas>,
@@ -21,7 +21,7 @@ pub struct VectorSearch {
 }
 
 impl DirectRun<'_> {
-    /// At least so many rows as are `wanted`, in any order.
+    /// Returns at least `wanted` rows, in any order.
     pub(super) async fn nearest(&mut self, plan: &DirectPlan, read: &NearestRead, search: &VectorSearch, wanted: usize) -> Step<Joined> {
         let (reader, columns) = self.reader(&plan.first)?;
         let (desc, value) = (reader.desc(), self.value(&read.query)?);

@@ -1,6 +1,6 @@
 //! Rows in key order, a few at a time. Keys are spread over the vnodes by hash, so the next key may be in any of them.
 //!
-//! An integer key is first looked for where it can only be: at the next integers. Where those are sparse, the store searches every vnode.
+//! For an integer key, consecutive values are probed first. If keys are sparse, the store seeks in every vnode instead.
 
 use super::{DirectRun, Joined, MAX_ROWS, Step, Stop, as_key, key_type};
 use crate::reader::RelationReader;
@@ -13,12 +13,12 @@ use eddyline_types::key::prefix_end;
 use eddyline_types::{TableKeyCodec, VNODE_COUNT, VNode};
 use std::sync::Arc;
 
-/// Integers that are tried in vain before the store searches. Its search costs about as much.
+/// Failed probes before switching to a seek, which costs about as much.
 const MAX_MISSES: usize = 512;
 /// Keys of the first step where there is no LIMIT.
 const FIRST_STEP: usize = 1024;
 
-/// What is left of a range.
+/// The unread part of a range.
 struct Remaining {
     codec: TableKeyCodec,
     window: KeyWindow,
@@ -32,7 +32,7 @@ fn integer_keys(reader: &RelationReader, values: impl Iterator<Item = i128>) -> 
 }
 
 impl Remaining {
-    /// Narrows the window by a value of the column behind the prefix.
+    /// Narrows the window by a bound on the column after the prefix.
     fn bound(&mut self, prefix: &[ArrayRef], value: ArrayRef, is_upper: bool, is_included: bool) -> Step<()> {
         let key = self.codec.codec().encode(&[prefix, &[value]].concat(), 1)?.value(0).to_vec();
         // The first byte of a key is never the largest one.
@@ -45,7 +45,7 @@ impl Remaining {
         Ok(())
     }
 
-    /// The next keys, of which some may have no row; none: the range is over.
+    /// The next candidate keys, which need not exist. Empty at the end of the range.
     async fn next_keys(&mut self, reader: &RelationReader, count: usize) -> Step<BinaryArray> {
         let is_reversed = self.window.is_reversed;
         if let Some([low, high]) = self.integers {
@@ -101,7 +101,7 @@ impl DirectRun<'_> {
         Ok(Some(remaining))
     }
 
-    /// The rows of a plan that reads a range: at least so many as are `wanted`, if there are that many.
+    /// Reads a range in key order until there are at least `wanted` rows.
     pub(super) async fn in_order(&mut self, plan: &DirectPlan, range: &KeyRangeRead, wanted: Option<usize>) -> Step<Joined> {
         let (reader, columns) = self.reader(&plan.first)?;
         if !reader.has_only_stored_rows() || wanted.is_some_and(|wanted| wanted > MAX_ROWS) {

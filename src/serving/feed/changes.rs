@@ -1,4 +1,4 @@
-//! The changes of a relation, commit by commit: made from the versions that commits have written, and from what was there before.
+//! Derives a relation's changes per commit from the written row versions and their predecessors.
 //!
 //! Within a commit, changes come in key order, however they are stored. A reader can therefore resume inside a commit by counting rows.
 
@@ -15,17 +15,16 @@ use futures::{StreamExt, TryStreamExt};
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
 
-/// Versions that are put in order at once; a commit that has more is merged block by block.
+/// Maximum row versions sorted in memory. A larger commit is merged block by block.
 const SORTED: u64 = 20_000;
-/// Changes of one part.
 const PART: usize = 4096;
 
-/// What a commit has changed, or a part of that.
+/// Some or all of the changes of one commit.
 #[derive(Debug)]
 pub struct Part {
     /// The commit.
     pub epoch: Epoch,
-    /// All of the commit has been told then.
+    /// Whether this is the commit's last batch.
     pub is_last: bool,
     /// See [`change`].
     pub kinds: Vec<i16>,
@@ -33,7 +32,7 @@ pub struct Part {
     pub rows: RecordBatch,
     /// The number of each of those columns in the relation. ALTER TABLE changes no column's number.
     pub columns: Vec<usize>,
-    /// What a protocol has made of it, for all its clients.
+    /// The serialized form, cached for all subscribers.
     pub text: OnceLock<Arc<[u8]>>,
 }
 
@@ -42,7 +41,7 @@ impl Part {
         Part { epoch, is_last, kinds, rows, columns, text: OnceLock::new() }
     }
 
-    /// Without its first changes.
+    /// Drops the first `count` changes.
     pub(super) fn skip(&self, count: usize) -> Self {
         let rows = self.rows.slice(count, self.kinds.len() - count);
         Part::new(self.epoch, self.is_last, self.kinds[count..].to_vec(), rows, self.columns.clone())
@@ -57,7 +56,7 @@ struct Span {
     is_large: bool,
 }
 
-/// The changes after an epoch and up to the reader's, whole commits in their order. The past has to be there.
+/// Streams the commits after an epoch, up to the reader's, in order. Their history must be retained.
 pub(super) async fn changes(reader: RelationReader, after: Epoch) -> Result<BoxStream<'static, Result<Part>>> {
     let upto = reader.epoch();
     let written = reader.snapshot().written(reader.desc().id, after).await?;
@@ -81,7 +80,7 @@ pub(super) async fn changes(reader: RelationReader, after: Epoch) -> Result<BoxS
     Ok(parts.try_flatten().boxed())
 }
 
-/// Neighbouring commits as long as they are small together.
+/// Groups adjacent small commits.
 fn spans(mut after: Epoch, commits: impl Iterator<Item = (Epoch, u64)>) -> Vec<Span> {
     let (mut spans, mut rows): (Vec<Span>, u64) = (vec![], 0);
     for (upto, count) in commits {
@@ -119,7 +118,7 @@ pub(super) fn visible(reader: &RelationReader) -> Result<(SchemaRef, Vec<usize>)
     Ok((Arc::new(reader.schema().project(&shown)?), shown))
 }
 
-/// Versions of rows, and the rows that were there before them.
+/// Written row versions with their before images.
 struct Delta {
     schema: SchemaRef,
     shown: Vec<usize>,
@@ -130,9 +129,9 @@ struct Delta {
     before: RecordBatch,
     /// Versions by key, and then by epoch.
     order: Vec<u32>,
-    /// For each in that order: where in `before` its row was, if it is the first of its key.
+    /// Parallel to `order`: the row in `before`, for the first version of each key.
     old: Vec<Option<u32>>,
-    /// How often rows occur: now, and before.
+    /// The multiplicities of `rows` and `before`.
     weights: Option<(Int64Array, Int64Array)>,
 }
 
@@ -174,7 +173,7 @@ impl Delta {
         let firsts: Vec<usize> = (0..order.len()).filter(|i| first(*i)).collect();
         let mut old = vec![None; order.len()];
         let mut before = RecordBatch::new_empty(stored.clone());
-        // Rows that are only added have never been there, unless only their number grows.
+        // Append-only rows have no before image, unless they have multiplicities.
         if !reader.relation().append_only || reader.is_weighted() {
             let wanted = BinaryArray::from_iter_values(firsts.iter().map(|i| keys.value(order[*i] as usize)));
             let table = reader.desc().id;
@@ -189,7 +188,7 @@ impl Delta {
         Ok(Delta { schema, shown, keys, epochs, is_deleted, rows, before, order, old, weights })
     }
 
-    /// What was changed: commit by commit, or as one of several parts of the commit `of`.
+    /// Splits the changes into batches by commit. With `of`, they are only a part of that commit.
     fn parts(&self, of: Option<Epoch>) -> Result<Vec<Part>> {
         let mut changes = self.changes();
         self.forget_unchanged(&mut changes)?;
@@ -200,7 +199,7 @@ impl Delta {
             let end = rest.iter().position(|(e, _, _)| e != epoch).unwrap_or(rest.len());
             let mut commit = VecDeque::from([&rest[..end]]);
             while let Some(changes) = commit.pop_front() {
-                // A new version stays beside the old one.
+                // Keep both halves of an update in one batch.
                 let cut = if changes.get(PART).is_some_and(|(_, kind, _)| *kind == change::AFTER) { PART + 1 } else { PART };
                 let (now, later) = changes.split_at(cut.min(changes.len()));
                 let kinds = now.iter().map(|(_, kind, _)| *kind).collect();

@@ -1,8 +1,8 @@
-//! Change feeds: what commits change in a table or materialized view, whole commits in their order, each change once.
+//! Change feeds deliver each change of a table or materialized view once, in commit order.
 //!
-//! The table's past is the log: see [`changes`]. Who follows says up to which epoch he has everything, and can so go on after anything that parted him from
-//! the server. Only what is durable is told. The newest changes are read once for all followers ([`tail`]); a slow one reads for himself what is no
-//! longer there, and holds nothing.
+//! The table's retained history serves as the log (see `changes`), so a subscriber can resume from an epoch after a disconnect. Only durable
+//! changes are delivered. Recent changes are read once for all subscribers (`tail`). A slow subscriber reads evicted changes from the store
+//! and pins nothing in that buffer.
 
 mod changes;
 mod tail;
@@ -26,9 +26,9 @@ use std::sync::{Arc, Weak};
 use tail::{Found, Tail};
 use tokio::sync::watch;
 
-/// What feeds need of those who decide.
+/// The requests that feeds send to meta.
 pub trait Keeper: Send + Sync + 'static {
-    /// Somebody follows a relation: its changes are to be kept for a while.
+    /// Extends the retention of a subscribed relation's changes.
     fn keep(&self, relation: ObjectId) -> BoxFuture<'_, Result<()>>;
 
     /// Makes the relation's job commit soon.
@@ -40,7 +40,7 @@ pub trait Keeper: Send + Sync + 'static {
 pub enum From {
     /// With the next commit.
     Now,
-    /// With the rows that are there.
+    /// With a snapshot of the current rows.
     Snapshot,
     /// With the first commit after this epoch.
     After(Epoch),
@@ -112,38 +112,38 @@ impl Feeds {
         Ok(Follower { tail, told, schema, position, next: None, snapshot, missed: None, is_inside: delivered > 0, delivered, read: 0 })
     }
 
-    /// Ends all feeds, and those that would begin.
+    /// Ends all feeds and rejects new ones.
     pub fn close(&self, error: &Error) {
         *self.is_closed.lock() = Some(error.clone());
         self.tails.lock().values().filter_map(Weak::upgrade).for_each(|tail| tail.end(error.clone()));
     }
 }
 
-/// What a follower is told.
+/// An event delivered to a subscriber.
 #[derive(Debug)]
 pub enum News {
-    /// Rows that were there when the feed began.
+    /// Rows of the initial snapshot.
     Rows(RecordBatch),
-    /// All those rows have been told. [`Follower::position`] says as of when.
+    /// The snapshot is complete. [`Follower::position`] is its epoch.
     Begun,
     /// Changes of a commit.
     Changes(Arc<Part>),
-    /// Commits that have changed nothing here.
+    /// The feed advanced without changes to deliver.
     Nothing,
 }
 
-/// Somebody who follows a relation.
+/// One subscriber's position in a feed.
 pub struct Follower {
     tail: Arc<Tail>,
     told: watch::Receiver<u64>,
     schema: SchemaRef,
     position: Epoch,
-    /// The number of the next part, if the one before was not the last of its commit or is still known.
+    /// Sequence number of the next batch in the shared buffer, if known.
     next: Option<u64>,
     snapshot: Option<BoxStream<'static, Result<RecordBatch>>>,
-    /// What is no longer kept for all, up to an epoch.
+    /// Catch-up stream for evicted changes, and the epoch at which it ends.
     missed: Option<(Epoch, BoxStream<'static, Result<Part>>)>,
-    /// A part of a commit has been told, and the rest not yet.
+    /// A commit is partly delivered.
     is_inside: bool,
     /// Rows of the commit after `position` that the client has.
     delivered: u64,
@@ -157,7 +157,7 @@ impl Follower {
         &self.schema
     }
 
-    /// Everything up to this epoch has been told, and nothing of later ones but what came since.
+    /// The last epoch that was delivered completely.
     pub fn position(&self) -> Epoch {
         self.position
     }
@@ -167,12 +167,12 @@ impl Follower {
         Ok(self.tail.reader()?.epoch())
     }
 
-    /// Whether all that was committed up to an epoch has been told.
+    /// Whether all commits up to an epoch were delivered.
     pub fn has_told(&self, upto: Epoch) -> bool {
         self.snapshot.is_none() && !self.is_inside && self.position >= upto
     }
 
-    /// Waits for what comes next. May be dropped and called again, also after an error: nothing is skipped.
+    /// Waits for the next event. Cancel-safe, and may be retried after an error without skipping changes.
     pub async fn next(&mut self) -> Result<News> {
         if let Some(rows) = &mut self.snapshot {
             return match rows.next().await {
@@ -239,7 +239,7 @@ impl Follower {
         News::Changes(if repeated > 0 { Arc::new(part.skip(repeated as usize)) } else { part })
     }
 
-    /// Turns to the store for what is no longer kept for all. The work is in the stream, so that a cancelled call does not lose it.
+    /// Reads evicted changes from the store. The work is in the stream, so a cancelled call does not lose it.
     fn catch_up(&mut self) -> Result<()> {
         let reader = self.tail.reader()?;
         tail::check_past(&reader, self.position)?;

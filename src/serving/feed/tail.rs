@@ -1,4 +1,4 @@
-//! The newest changes of one relation, read once for all who follow it.
+//! A buffer of one relation's recent changes, shared by its subscribers.
 
 use super::changes::{Part, changes};
 use super::{Keeper, forgotten};
@@ -16,23 +16,23 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::{OnceCell, watch};
 
-/// Bytes of changes that are kept for who is a little behind. Others read what they missed themselves.
+/// Size of the buffer. Subscribers that lag further read from the store.
 const RECENT_BYTES: usize = 4 << 20;
-/// How often it is said that somebody still follows.
+/// How often the retention of changes is extended.
 const KEEP: Duration = Duration::from_millis(FOLLOWED_MS / 4);
-/// How long a relation may take to commit once, so that its past begins.
+/// Timeout for the commit that starts a relation's history.
 const BEGIN: Duration = Duration::from_secs(10);
-/// Until a relation is looked at again that is starting.
+/// Retry interval while a relation is starting.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// See the module's documentation.
+/// Reads each new commit once and buffers its changes.
 pub(super) struct Tail {
     relation: ObjectId,
     store: Store,
     view: Arc<dyn ClusterView>,
     keeper: Arc<dyn Keeper>,
     recent: Mutex<Recent>,
-    /// Grows with what is new.
+    /// Incremented to wake subscribers.
     told: watch::Sender<u64>,
     begun: OnceCell<()>,
 }
@@ -40,23 +40,23 @@ pub(super) struct Tail {
 #[derive(Default)]
 struct Recent {
     parts: VecDeque<Arc<Part>>,
-    /// The number of the first part that is here.
+    /// Sequence number of the first buffered batch.
     first: u64,
-    /// All that came after this epoch is here, up to the next.
+    /// The buffer has all changes after `from` and up to `upto`.
     from: Epoch,
     upto: Epoch,
     bytes: usize,
-    /// Why there will be nothing more.
+    /// The error that ended the feed.
     end: Option<Error>,
 }
 
-/// What a follower gets.
+/// The result of looking up a subscriber's position in the buffer.
 pub(super) enum Found {
     /// The next part, and its number.
     Part(u64, Arc<Part>),
-    /// There is nothing behind this epoch yet.
+    /// There are no changes after this epoch yet.
     Nothing(Epoch),
-    /// It was here once.
+    /// The position is no longer buffered.
     Gone,
 }
 
@@ -66,7 +66,7 @@ impl Tail {
         Tail { relation, store, view, keeper, recent, told, begun: OnceCell::new() }
     }
 
-    /// Returns when changes are kept and read.
+    /// Waits until history is retained and the reader task runs.
     pub(super) async fn begin(self: &Arc<Self>) -> Result<()> {
         let begin = async {
             self.keeper.keep(self.relation).await?;
@@ -84,7 +84,7 @@ impl Tail {
         self.begun.get_or_try_init(|| begin).await.map(|_| ())
     }
 
-    /// The relation at its newest commit, once its past is kept: that begins with a commit.
+    /// Waits for the commit that starts the relation's history, and returns a reader at the newest commit.
     async fn with_past(&self) -> Result<RelationReader> {
         let mut versions = self.store.versions();
         loop {
@@ -94,7 +94,7 @@ impl Tail {
                 return Ok(reader);
             }
             self.keeper.commit(self.relation).await?;
-            // The commit may have been on its way when it was said that the past is to be kept.
+            // The commit may have been in flight when retention was requested.
             clock::timeout(PAUSE, versions.changed()).await;
         }
     }
@@ -104,7 +104,7 @@ impl Tail {
         RelationReader::new(&ReadPoint::pin(self.view.as_ref(), &self.store, &[self.relation], Freshness::Committed)?, self.relation)
     }
 
-    /// Changes with what is new.
+    /// Notifies of new changes and of the feed's end.
     pub(super) fn watch(&self) -> watch::Receiver<u64> {
         self.told.subscribe()
     }
@@ -134,7 +134,7 @@ impl Tail {
         self.told.send_modify(|n| *n += 1);
     }
 
-    /// Reads what was committed since the last look.
+    /// Buffers the commits since the last call.
     async fn look(&self) -> Result<()> {
         let (reader, after) = (self.reader()?, self.recent.lock().upto);
         let upto = reader.epoch();
@@ -164,7 +164,7 @@ impl Tail {
             recent.from = part.epoch;
         }
         if bytes > RECENT_BYTES {
-            // Not all of it was read: the number that is left out is that of what is missing.
+            // The read was incomplete: skip a sequence number to mark the gap.
             recent.first += recent.parts.len() as u64 + 1;
             recent.parts.clear();
             (recent.bytes, recent.from) = (0, upto);
@@ -175,13 +175,13 @@ impl Tail {
     }
 }
 
-/// Whether all changes after an epoch are there.
+/// Fails unless all changes after an epoch are retained.
 pub(super) fn check_past(reader: &RelationReader, after: Epoch) -> Result<()> {
     let first = reader.snapshot().first_epoch(reader.desc().id);
     if after >= reader.epoch() || first.is_some_and(|first| first <= after) { Ok(()) } else { Err(forgotten(reader, after)) }
 }
 
-/// Reads on for as long as somebody follows.
+/// Reads new commits while there are subscribers.
 async fn run(tail: Weak<Tail>, store: Store) {
     let mut versions = store.versions();
     let mut kept = clock::now();

@@ -1,4 +1,4 @@
-//! A plan node with one input that changes what is claimed of it, how it is run, or both.
+//! A unary plan node that overrides its input's plan properties ("claims"), its execution, or both.
 
 use super::Plan;
 use datafusion::common::tree_node::TreeNodeRecursion;
@@ -34,7 +34,7 @@ enum Role {
     Replaces(Plan, FlatMap),
 }
 
-/// See the module's documentation.
+/// The node that our physical rewrites insert.
 pub(super) struct Adapter {
     input: Plan,
     role: Role,

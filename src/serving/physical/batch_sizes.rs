@@ -59,7 +59,7 @@ struct Watched {
     holds: Holds,
 }
 
-/// What an operator makes of its input rows, without asking the memory pool.
+/// How much input an operator buffers without a memory reservation.
 #[derive(Clone, Copy)]
 enum Holds {
     /// One batch of them.
@@ -175,7 +175,7 @@ impl Watched {
         Ok(Adapter::wrapping(node, Arc::new(execute)))
     }
 
-    /// Asks for another attempt with at most so many rows per batch. Returns whether this attempt is over.
+    /// Requests a restart with at most `rows` rows per batch. Returns whether this attempt must stop.
     fn shrink(&self, rows: usize) -> bool {
         let mut learnt = self.sizes.0.lock();
         if learnt.attempt != self.attempt {
@@ -244,7 +244,7 @@ impl Watched {
     }
 }
 
-/// What one partition of an input has given.
+/// Counters for one input partition.
 #[derive(Default)]
 struct Seen {
     /// Since the operator's last full batch.

@@ -1,7 +1,7 @@
 //! Our changes to DataFusion's physical plans.
 //!
-//! `sort_orders` places sorts and exchanges without trusting what operators claim of their output. `projection` and `unnest` replace the operators that
-//! can make much data of little, and `batch_sizes` shrinks the batches of the others where rows are wide.
+//! `sort_orders` places sorts and exchanges without trusting operators' declared properties. `projection` and `unnest` replace the operators
+//! whose output can be far larger than their input, and `batch_sizes` shrinks the batches of the others where rows are wide.
 //! `pushdown` keeps computed columns above the operators that drop rows. All of them insert the node of `adapter`.
 
 mod adapter;

@@ -16,11 +16,11 @@ use eddyline_expr::walk::Walk;
 use parking_lot::Mutex;
 use std::sync::Arc;
 
-/// Expressions that one partition evaluates over its batches. Clones share what was learnt of the size of their values.
+/// Evaluates expressions over one partition's batches. Clones share the estimate of the output size.
 #[derive(Clone)]
 pub(super) struct Evaluator {
     exprs: Arc<[Arc<dyn PhysicalExpr>]>,
-    /// So many expressions give columns. The others may give one value for all rows.
+    /// Number of expressions that must yield arrays. The others may yield scalars.
     columns: usize,
     /// See [`memory::repeated_constant_bytes`].
     constant_bytes: usize,

@@ -23,7 +23,7 @@ pub(super) fn guarded(rule: PhysicalRule) -> PhysicalRule {
 #[derive(Debug)]
 struct ColumnsOnly(PhysicalRule);
 
-/// Puts a node that no projection passes below one that computes.
+/// Inserts a pushdown barrier below a projection that computes values.
 fn fence(node: Plan) -> Result<Transformed<Plan>> {
     // A join only learns which of its columns are used.
     let is_join = |input: &Plan| input.is::<HashJoinExec>() || input.is::<NestedLoopJoinExec>();

@@ -111,7 +111,7 @@ impl SetFunctions {
                 if let Some(part) = current()? {
                     return Ok(Some(part));
                 }
-                // The old arrays go before the next ones are computed.
+                // Free the old arrays before computing the next ones.
                 current = Box::new(|| Ok(None));
                 let Some((rows, values)) = evaluator.next_part(&mut batch)? else { return Ok(None) };
                 current = self.expanded(rows, values)?;

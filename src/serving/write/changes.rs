@@ -1,7 +1,7 @@
-//! Changes of a transaction that are not committed, laid over what is stored: its own statements read through them.
+//! A transaction's write set: uncommitted changes that overlay the stored rows for its own statements.
 //!
-//! Of each key of a table only what the block leaves is kept: a row, or that it is gone. New rows of a table without a key get negative row ids until they are
-//! written, so that later statements of the block find them.
+//! Only the final state of each key is kept: a row or a tombstone. New rows of a table without a key get temporary negative row IDs,
+//! so that later statements can address them.
 
 use super::keys::KeySpec;
 use super::rows::altered;
@@ -54,12 +54,12 @@ impl Changes {
         Arc::make_mut(table).add(changes)
     }
 
-    /// Gives the rows the columns that their tables have got since, as NULL.
+    /// Pads the rows with NULL for columns that were added since.
     pub fn fit(&mut self, catalog: &Catalog) -> Result<()> {
         self.tables.iter_mut().try_for_each(|(id, table)| catalog.relations.get(id).map_or(Ok(()), |now| TableChanges::fit(table, now)))
     }
 
-    /// Forgets a table.
+    /// Discards a table's changes.
     pub fn forget(&mut self, table: ObjectId) {
         self.tables.remove(&table);
     }
@@ -72,7 +72,7 @@ impl Changes {
     }
 }
 
-/// What a block leaves of a key.
+/// The final state of one key.
 #[derive(Clone, Copy, Debug)]
 struct Left {
     /// Which addition has the row, and where in it.
@@ -207,7 +207,7 @@ impl TableChanges {
         self.join_small()
     }
 
-    /// Joins the last batches while the one before is not twice as large: each row is copied a few times at most.
+    /// Merges trailing batches until each is at least twice as large as the next, which bounds how often a row is copied.
     fn join_small(&mut self) -> Result<()> {
         while let [.., (before, first), (last, second)] = self.batches.as_slice()
             && before.num_rows() < 2 * last.num_rows()
@@ -248,7 +248,7 @@ impl TableChanges {
         keys.iter().map(|k| Some(k.is_none_or(|k| !self.left.contains_key(k)))).collect()
     }
 
-    /// Rows that the block leaves in some ranges of table keys.
+    /// The transaction's live rows in the given key ranges.
     pub fn rows_in(&self, ranges: &[(Bound<Vec<u8>>, Bound<Vec<u8>>)], columns: &[usize]) -> Result<RecordBatch> {
         let mut found = Vec::new();
         for (start, end) in ranges {
@@ -265,7 +265,7 @@ impl TableChanges {
         self.gather(&found, columns)
     }
 
-    /// What the block says of a key: `None`: nothing; else its row, unless that is gone.
+    /// `None` if the key is unchanged, `Some(None)` if it is deleted, else its row.
     pub fn row(&self, key: &[u8], columns: &[usize]) -> Result<Option<Option<RecordBatch>>> {
         let Some(left) = self.left.get(key) else { return Ok(None) };
         if left.is_gone { Ok(Some(None)) } else { Ok(Some(Some(self.gather(&[*left], columns)?))) }
@@ -387,7 +387,7 @@ mod tests {
         let mut changes = Changes::default();
         let new = weighted(&rows(0, 3, None), 1).expect("chunks");
         changes.add(&relation, &desc, &DmlChanges::new(new, vec![])).expect("added");
-        // The second of them goes, and a stored row.
+        // Delete the second new row and a stored row.
         let gone = [rows(1, 1, Some(-2)), rows(7, 1, Some(70))].iter().flat_map(|r| weighted(r, -1).expect("chunks")).collect();
         changes.add(&relation, &desc, &DmlChanges::new(vec![], gone)).expect("added");
         assert_eq!(all(&changes).num_rows(), 2);

@@ -28,7 +28,7 @@ pub struct OnConflict<'a> {
     pub filter: Option<&'a Expr>,
 }
 
-/// New rows, and what becomes of those that meet others.
+/// Rows to insert, with their conflict handling.
 #[derive(Clone, Copy)]
 pub struct Insertion<'a> {
     /// The table.
@@ -37,7 +37,7 @@ pub struct Insertion<'a> {
     pub rows: &'a RecordBatch,
     /// The statement's own clause.
     pub on_conflict: Option<OnConflict<'a>>,
-    /// For a row with an existing primary key that the clause lets pass.
+    /// The policy for duplicate primary keys that the clause does not handle.
     pub on_duplicate: OnDuplicate,
     /// The writer has UPDATE on the table. Without it, a row that would replace a stored one is an error.
     pub may_replace: bool,
@@ -45,11 +45,11 @@ pub struct Insertion<'a> {
     pub parameters: &'a [ArrayRef],
     /// Expressions over all columns of the relation, and the schema of their result.
     pub returning: Option<(&'a [Expr], &'a SchemaRef)>,
-    /// Ends it early.
+    /// Cancels the statement.
     pub cancel: &'a Cancel,
 }
 
-/// The existing rows that new ones meet on one key.
+/// The stored rows that conflict with new ones on one key.
 struct Matches {
     new: KeyValues,
     stored: RecordBatch,
@@ -153,7 +153,7 @@ async fn by_policy(point: &ReadPoint, relation: &Relation, rows: &RecordBatch, i
         return Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, format!("permission denied for table {}", relation.name))
             .with_detail("A new row has the primary key of a stored one. Replacing that row needs the UPDATE privilege."));
     }
-    // For each row the one that it meets: a stored one (batch 0), or the last new one before it (batch 1).
+    // Each row's conflicting row: a stored one (batch 0), or the closest earlier new one (batch 1).
     let mut last: HashMap<&[u8], usize> = HashMap::new();
     let before = (0..rows.num_rows()).map(|row| {
         let earlier = matches.value(row).and_then(|value| last.insert(value, row));

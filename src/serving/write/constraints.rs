@@ -1,4 +1,4 @@
-//! Checks of rows against constraints, with PostgreSQL's errors. The caller holds the locks that keep an answer true.
+//! Constraint checks with PostgreSQL's errors. The caller holds the locks that keep the results valid.
 
 use super::keys::{KeySpec, KeyValues, evaluate};
 use crate::pin::ReadPoint;
@@ -60,7 +60,7 @@ pub fn duplicate(table: &Relation, constraint: &str, key: &str) -> Error {
     violation(SqlState::UNIQUE_VIOLATION, table, constraint, message).with_detail(format!("Key {key} already exists."))
 }
 
-/// A [`duplicate`] among existing rows, as the statement reports it that adds the constraint.
+/// Rewords a [`duplicate`] error for the statement that adds the constraint.
 pub fn not_unique(error: Error) -> Error {
     let Some(object) = error.object().filter(|_| error.sqlstate() == SqlState::UNIQUE_VIOLATION) else { return error };
     let message = format!("could not create unique index \"{}\"", object.constraint.as_deref().unwrap_or_default());
@@ -77,7 +77,7 @@ pub fn check_rows(table: &Relation, check: &CheckConstraint, rows: &RecordBatch)
     Err(violation(SqlState::CHECK_VIOLATION, table, &check.name, message).with_detail(failing_row(&shown, row)))
 }
 
-/// Refuses distinct values that more than one row has.
+/// Fails if any of the values occurs in more than one row.
 pub async fn check_unique(point: &ReadPoint, spec: &KeySpec, constraint: &str, values: &KeyValues) -> Result<()> {
     let (found, mut seen) = (spec.values(&spec.find(point, values).await?)?, HashSet::new());
     let Some(row) = found.bytes.iter().position(|value| !seen.insert(value)) else { return Ok(()) };
@@ -96,7 +96,7 @@ pub struct Reference {
     pub parent_spec: KeySpec,
 }
 
-/// Values in the types of some columns. One that does not fit is in no row there.
+/// Casts values to the columns' types. A value that does not fit matches no row.
 fn converted(values: Vec<ArrayRef>, table: &Relation, columns: &[usize]) -> Result<Vec<ArrayRef>> {
     let convert = |(values, column): (ArrayRef, &usize)| match &table.columns[*column].data_type {
         to if to.is_integer() && values.data_type().is_integer() => Ok(arrow::compute::cast(&values, to)?),
@@ -112,7 +112,7 @@ impl Reference {
         Ok(Reference { key: key.clone(), child: child.clone(), parent: point.relation(key.parent)?.0, child_spec, parent_spec })
     }
 
-    /// What stored rows of the child reference.
+    /// The parent keys that stored child rows reference.
     pub fn parent_values(&self, rows: &RecordBatch) -> Result<KeyValues> {
         let own = self.key.columns.iter().map(|column| rows.column(*column).clone()).collect();
         self.parent_spec.given(&converted(own, &self.parent, &self.key.parent_columns)?)
@@ -138,7 +138,7 @@ impl Reference {
         self.child_spec.find(point, &own.distinct(|_, _| true)?).await
     }
 
-    /// The rows of the child that reference one of some distinct values in vain.
+    /// The child rows that reference one of the values and have no parent.
     pub async fn orphans(&self, point: &ReadPoint, values: &KeyValues) -> Result<RecordBatch> {
         let parents = self.parent_spec.values(&self.parent_spec.find(point, values).await?)?;
         let present = parents.set();

@@ -1,19 +1,19 @@
-//! The locks of a statement or a transaction, wherever they are kept.
+//! A guard for the local or remote locks of a statement or transaction.
 
 use crate::write::locks::HeldHere;
 use eddyline_protocol::control::{DmlChanges, DmlSink, Keeper, LockTarget, Written};
 use eddyline_types::{ObjectId, Result};
 
-/// Locks that are given back when it is dropped.
+/// Releases its locks on drop.
 pub enum Held {
     /// Kept by this process.
     Here(HeldHere),
-    /// Kept by the node that takes the tables' changes; with one keeper at least.
+    /// Held on the node that accepts the tables' writes, through one or more handles.
     There(Box<dyn Keeper>, Vec<Box<dyn Keeper>>),
 }
 
 impl Held {
-    /// Locks something of a table if nobody is in the way: else it locks nothing and gives `false`.
+    /// Acquires all requested locks without waiting, or none and returns `false`.
     pub async fn try_lock(&mut self, table: ObjectId, target: LockTarget<'_>) -> Result<bool> {
         match self {
             Held::Here(held) => Ok(held.try_lock(table, target)),
@@ -29,7 +29,7 @@ impl Held {
         }
     }
 
-    /// Takes over the locks of another one of the same owner.
+    /// Takes over the locks of another guard with the same owner.
     pub fn merge(&mut self, other: Held) {
         match (self, other) {
             (Held::Here(held), Held::Here(other)) => held.merge(other),
@@ -37,7 +37,7 @@ impl Held {
                 all.push(keeper);
                 all.extend(more);
             }
-            // A session has its locks in one place.
+            // A session's locks are all local or all remote.
             (Held::Here(_), Held::There(..)) | (Held::There(..), Held::Here(_)) => debug_assert!(false, "locks in two places"),
         }
     }

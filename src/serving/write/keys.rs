@@ -18,10 +18,10 @@ use futures::{StreamExt, TryStreamExt};
 use std::collections::{BTreeSet, HashSet};
 use std::ops::Bound::Unbounded;
 
-/// Values above which one scan of the table costs less than a probe of an index for each.
+/// Above this many values, a table scan is cheaper than index probes.
 const MAX_PROBES: usize = 100_000;
 
-/// Values by which rows of a table are looked for.
+/// The columns or expressions of a lookup key.
 #[derive(Clone, Debug)]
 pub struct KeySpec {
     /// The table.
@@ -89,7 +89,7 @@ impl KeySpec {
         KeySpec { table: index.table, id: format!("({id})").into_bytes(), parts, order, predicate, are_nulls_equal, index: Some(id) }
     }
 
-    /// What names the rows of this spec among a transaction's own.
+    /// Identifies this key's secondary map in a transaction's write set.
     pub(super) fn map_name(&self) -> Vec<u8> {
         [&self.id[..], &[u8::from(self.are_nulls_equal)]].concat()
     }

@@ -1,7 +1,6 @@
-//! Locks of a statement or a transaction: held until its change is visible, so that nobody computes from a row that is about to change.
+//! The lock table. Locks are held until a change is visible, so that no writer computes from a row that is about to change.
 //!
-//! The owner is a session, which may take a lock several times. A wait that would close a cycle gets 40P01. Very many rows of a table are
-//! locked by locking all of them.
+//! Locks belong to a session and are reentrant. A wait that would deadlock fails with 40P01. Many row locks escalate to a table lock.
 
 use arrow::array::Array;
 use eddyline_protocol::control::{DEFINITION_LOCK, LockTarget};
@@ -12,16 +11,16 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use tokio::sync::Notify;
 
-/// Rows of one table above which a lock is for the whole table.
+/// The threshold for lock escalation.
 pub const MAX_ROWS: usize = 10_000;
 
-/// Who holds locks: a session's number; where locks of several nodes meet, with its node's in the upper half.
+/// A session ID. In a cluster the upper half holds the node ID.
 pub type Owner = i64;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Resource {
     Named(Arc<[u8]>),
-    /// Shared by those who lock single rows.
+    /// Taken in shared mode together with row locks.
     AllRows,
     Row(Arc<[u8]>),
 }
@@ -33,7 +32,7 @@ type Claim = (Lockable, bool);
 
 #[derive(Default)]
 struct State {
-    /// Each holder with its mode and how often it has taken it so.
+    /// Each holder with its mode and acquisition count.
     holders: HashMap<Lockable, Vec<(Owner, bool, usize)>>,
     waits: BTreeMap<Owner, Claim>,
 }
@@ -45,7 +44,7 @@ pub struct RowLocks {
     released: Arc<Notify>,
 }
 
-/// Locks in this process that are given back when it is dropped.
+/// Releases its locks in this process on drop.
 pub struct HeldHere {
     locks: RowLocks,
     owner: Owner,
@@ -53,7 +52,7 @@ pub struct HeldHere {
 }
 
 impl State {
-    /// Who keeps an owner from a claim. A new sharer of a name also yields to those who wait for it exclusively: they would starve.
+    /// The owners that block a claim. A new shared claim on a named lock also queues behind exclusive waiters, which would otherwise starve.
     fn blockers(&self, owner: Owner, (lockable, is_exclusive): &Claim) -> Vec<Owner> {
         let holders = self.holders.get(lockable).map_or(&[][..], Vec::as_slice);
         let conflicting = holders.iter().filter(|(holder, mode, _)| *holder != owner && (*mode || *is_exclusive));
@@ -102,7 +101,7 @@ impl State {
     }
 }
 
-/// In one order, so that two statements over the same rows do not wait for each other.
+/// The claims for a target, sorted so that two statements over the same rows cannot deadlock.
 fn claims(table: ObjectId, target: LockTarget<'_>) -> Vec<Claim> {
     let named = |name: &[u8], is_exclusive: bool| ((table, Resource::Named(name.into())), is_exclusive);
     let mut claims: Vec<Claim> = match target {
@@ -120,13 +119,13 @@ fn claims(table: ObjectId, target: LockTarget<'_>) -> Vec<Claim> {
     claims
 }
 
-/// Forgets that somebody waits, whatever ends the waiting.
+/// Removes the owner from the wait-for graph on drop.
 struct Waiting<'l>(&'l RowLocks, Owner);
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
         let claim = self.0.state.lock().waits.remove(&self.1);
-        // Sharers may have yielded to it.
+        // Shared claims may be queued behind it.
         if claim.is_some_and(|((_, resource), is_exclusive)| is_exclusive && matches!(resource, Resource::Named(_))) {
             self.0.released.notify_waiters();
         }
@@ -162,12 +161,12 @@ impl RowLocks {
 }
 
 impl HeldHere {
-    /// Whether there are any.
+    /// Whether the guard holds no locks.
     pub fn is_empty(&self) -> bool {
         self.claims.is_empty()
     }
 
-    /// Locks something of a table if nobody is in the way: else it locks nothing and gives `false`.
+    /// Acquires all requested locks without waiting, or none and returns `false`.
     pub fn try_lock(&mut self, table: ObjectId, target: LockTarget<'_>) -> bool {
         let claims = claims(table, target);
         let mut state = self.locks.state.lock();
@@ -179,7 +178,7 @@ impl HeldHere {
         is_free
     }
 
-    /// Locks something of a table. Gives whether it had to wait: then what was read before may have changed.
+    /// Acquires locks. Returns whether it waited, in which case earlier reads may be stale.
     pub async fn lock(&mut self, table: ObjectId, target: LockTarget<'_>) -> Result<bool> {
         let mut waited = false;
         for claim in claims(table, target) {
@@ -189,7 +188,7 @@ impl HeldHere {
         Ok(waited)
     }
 
-    /// Takes over the locks of another one of the same owner.
+    /// Takes over the locks of another guard with the same owner.
     pub fn merge(&mut self, mut other: HeldHere) {
         debug_assert_eq!(self.owner, other.owner);
         self.claims.append(&mut other.claims);

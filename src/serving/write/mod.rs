@@ -1,7 +1,7 @@
-//! What a write computes and checks; `eddyline_session::write` decides when, and sends it.
+//! Computes and validates writes. `eddyline_session::write` sequences these steps and sends the result.
 //!
 //! Reading order: [`rows`] (the rows of INSERT, UPDATE and DELETE), [`conflict`] (ON CONFLICT), [`changes`] (a transaction's uncommitted rows),
-//! [`keys`] (rows by the values of any columns), [`constraints`], [`reads`] (what SERIALIZABLE validates), [`locks`] and [`held`].
+//! [`keys`] (lookups by any columns), [`constraints`], [`reads`] (read sets for SERIALIZABLE), [`locks`] and `lock_guard`.
 
 pub mod changes;
 pub mod conflict;

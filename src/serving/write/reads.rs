@@ -1,4 +1,4 @@
-//! What a serializable transaction has read, and whether it would read the same at its commit.
+//! The read set of a serializable transaction, validated at commit.
 
 use super::changes::Changes;
 use super::rows::row_bytes;
@@ -14,7 +14,7 @@ use std::ops::Bound::Unbounded;
 /// Ranges of one relation above which all of it counts as read.
 const MAX_RANGES: usize = 10_000;
 
-/// Ranges of table keys, by relation. They include the keys that were looked for in vain.
+/// The key ranges read, by relation, including keys that were not found.
 #[derive(Debug, Default)]
 pub struct ReadLog(Mutex<BTreeMap<ObjectId, HashSet<KeyRange>>>);
 

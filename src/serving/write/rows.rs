@@ -1,6 +1,6 @@
 //! What INSERT, UPDATE and DELETE write: computes the rows, checks NOT NULL, and evaluates RETURNING. Sends nothing.
 //!
-//! Rules, as in docs/sessions.md: INSERT of a row whose primary key exists replaces it (the last one, when a statement has several). Who runs a statement locks
+//! An inserted row replaces a stored one with the same primary key; within a statement the last one wins. The caller locks
 //! the rows that it touches ([`touched`]) and computes it again if they were changed in between ([`are_unchanged`]).
 
 use super::constraints::{self, row_text};
@@ -31,7 +31,7 @@ use futures::TryStreamExt;
 use std::collections::HashSet;
 use std::sync::Arc;
 
-/// Bytes of rows above which others do not wait for what is done with them.
+/// Larger inputs are processed off the async workers, so that they do not stall other sessions.
 const HEAVY_BYTES: usize = 1 << 20;
 
 /// A bound DML statement.
@@ -42,15 +42,15 @@ pub struct DmlRequest<'a> {
     pub kind: DmlKind,
     /// INSERT: the new rows, all columns in storage order but the hidden row id. DELETE: the stored rows. UPDATE: the stored rows followed by the new ones.
     pub rows: &'a BoundQuery,
-    /// A shorter way to `rows`: the key that they come from (`None`: one row without columns), and expressions over its columns, the parameters and `now()`.
+    /// Fast path for `rows`: a point read (`None`: one empty row), and expressions over its columns, the parameters and `now()`.
     pub short: Option<(Option<PointRead<'a>>, &'a [CompiledExpr])>,
     /// Values of `$1`, `$2`, ...
     pub parameters: &'a [ArrayRef],
     /// Expressions over all columns of the relation, and the schema of their result.
     pub returning: Option<(&'a [Expr], &'a arrow::datatypes::SchemaRef)>,
-    /// Ends it early.
+    /// Cancels the statement.
     pub cancel: &'a Cancel,
-    /// Columns of `rows` that get the next numbers of sequences, and where these come from.
+    /// The session's sequences, and the columns of `rows` that they fill.
     pub numbered: Option<(&'a SessionNumbers, &'a [(usize, ObjectId)])>,
 }
 
@@ -161,7 +161,7 @@ fn given_up(error: impl std::fmt::Display) -> Error {
     Error::internal(format!("the rows of a statement were given up: {error}"))
 }
 
-/// The table keys of all rows that changes are about, unless these are too many to be locked one by one; new rows without a key have none.
+/// The table keys of the changed rows; `None` if there are too many to lock individually. New rows without a key are omitted.
 pub fn touched(relation: &Relation, desc: &TableDesc, changes: &DmlChanges) -> Result<Option<BinaryArray>> {
     let inserts = if row_id_column(relation).is_some() { &[][..] } else { changes.inserts.as_slice() };
     let all = inserts.iter().chain(&changes.changes);
@@ -171,7 +171,7 @@ pub fn touched(relation: &Relation, desc: &TableDesc, changes: &DmlChanges) -> R
     all_touched(relation, desc, changes).map(Some)
 }
 
-/// The same however many there are.
+/// Like `touched`, without a limit.
 pub fn all_touched(relation: &Relation, desc: &TableDesc, changes: &DmlChanges) -> Result<BinaryArray> {
     let inserts = if row_id_column(relation).is_some() { &[][..] } else { changes.inserts.as_slice() };
     let all = inserts.iter().chain(&changes.changes).map(|c| keys_of(desc, c.batch())).collect::<Result<Vec<_>>>()?;
@@ -221,17 +221,17 @@ async fn check_keys_free(point: &ReadPoint, relation: &Relation, rows: &RecordBa
     }
 }
 
-/// New rows that are already there (COPY, REST) as their columns store them: `rows` as for [`DmlRequest::rows`].
+/// Coerces rows from COPY or REST to their columns' declared types. `rows` is laid out as [`DmlRequest::rows`].
 pub fn fitted(relation: &Relation, rows: RecordBatch) -> Result<RecordBatch> {
     declared_types::fit(relation, DmlKind::Insert, rows)
 }
 
-/// What an INSERT of such rows writes.
+/// The changes for inserting rows from COPY or REST.
 pub fn from_given(relation: &Relation, rows: RecordBatch, cancel: &Cancel) -> Result<DmlRows> {
     from_rows(relation, DmlKind::Insert, fitted(relation, rows)?, None, cancel)
 }
 
-/// What an UPDATE writes that turns stored rows into others.
+/// The changes for updating `old` rows to `new`.
 pub async fn from_update(point: &ReadPoint, relation: &Relation, old: &RecordBatch, new: Vec<ArrayRef>) -> Result<DmlChanges> {
     let halves = declared_types::fit(relation, DmlKind::Update, positional([old.columns().to_vec(), new].concat(), old.num_rows())?)?;
     check_keys_free(point, relation, &halves).await?;
@@ -259,7 +259,7 @@ pub fn with_row_id(relation: &Relation, rows: &RecordBatch) -> Result<RecordBatc
     if columns.len() == relation.columns.len() { positional(columns, rows.num_rows()) } else { Err(altered(relation)) }
 }
 
-/// The same for rows whose texts have their lengths.
+/// The changes and RETURNING rows for rows that are already coerced to their declared types.
 pub fn from_rows(
     relation: &Relation,
     kind: DmlKind,
@@ -317,13 +317,13 @@ fn update(relation: &Relation, rows: &RecordBatch) -> Result<(DmlChanges, Record
     Ok((DmlChanges::new(Vec::new(), changes), new))
 }
 
-/// Schema of some columns, all nullable: constraints are checked here, with better words than Arrow's.
+/// An all-nullable schema. NOT NULL is checked separately, for a better message than Arrow's.
 fn loose_schema(relation: &Relation, columns: &[usize]) -> arrow::datatypes::SchemaRef {
     let columns: Vec<ColumnDef> = columns.iter().map(|i| ColumnDef { nullable: true, ..relation.columns[*i].clone() }).collect();
     eddyline_protocol::catalog::schema_of(&columns)
 }
 
-/// What is told when rows were computed for other columns than the table has now.
+/// The error for a table whose columns changed during the statement.
 pub fn altered(relation: &Relation) -> Error {
     Error::new(ErrorKind::Conflict, SqlState::SERIALIZATION_FAILURE, format!("table \"{}\" was altered at the same time", relation.name))
         .with_hint("Run the statement again.")

@@ -1,4 +1,4 @@
-//! Advisory locks. In a cluster they are kept where the locks of one hidden table are, so all frontends meet there.
+//! Advisory locks. In a cluster they are named locks on one hidden table, so all frontends share them.
 
 use super::{Pending, SessionControl, void};
 use crate::run::once;
@@ -12,7 +12,7 @@ use eddyline_serving::system::{ScalarUDF, ScalarValue};
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 use std::sync::Arc;
 
-/// Which function of the family.
+/// Distinguishes the `pg_advisory_*` lock functions.
 #[derive(Clone, Copy)]
 struct LockRequest {
     waits: bool,

@@ -21,7 +21,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// See the module's documentation.
+/// The session state that SQL functions can change.
 pub(crate) struct SessionControl {
     frontend: Frontend,
     entry: Arc<Entry>,
@@ -36,7 +36,7 @@ struct ControlState {
     lock_timeout_ms: u64,
     /// Advisory locks of the session, by name and exclusive mode: one for each time that it was taken.
     advisory: HashMap<(Vec<u8>, bool), Vec<Held>>,
-    /// What ends with the transaction, in order.
+    /// Actions to finish at the end of the transaction, in order.
     pending: Vec<Pending>,
     /// The notifications among them.
     queued: HashSet<Queued>,
@@ -59,7 +59,7 @@ impl SessionControl {
         (state.is_in_transaction, state.lock_timeout_ms) = (is_in_transaction, lock_timeout_ms);
     }
 
-    /// For a savepoint.
+    /// The number of pending actions, recorded by savepoints.
     pub fn pending(&self) -> usize {
         self.state.lock().pending.len()
     }
@@ -100,7 +100,7 @@ impl SessionControl {
             .collect()
     }
 
-    /// Runs something that waits, from a function. Queries have threads of their own.
+    /// Blocks inside a SQL function. This is safe because queries run on dedicated threads.
     fn block_on<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
         spawn::waiting(|| spawn::handle().block_on(self.entry.cancel().race(work)))
     }
@@ -122,7 +122,7 @@ impl SessionControl {
     }
 }
 
-/// What a function without a result gives.
+/// The result of a `void` function.
 fn void() -> Option<ScalarValue> {
     Some(ScalarValue::Utf8(Some(String::new())))
 }

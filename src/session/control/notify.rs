@@ -1,4 +1,4 @@
-//! LISTEN and NOTIFY. A server that is alone delivers at once; in a cluster notifications pass through the meta log, which gives them one order.
+//! LISTEN and NOTIFY. A single node delivers directly; in a cluster notifications pass through the meta log, which orders them.
 
 use super::{Pending, SessionControl};
 use crate::frontend::Frontend;
@@ -13,10 +13,10 @@ use std::time::Duration;
 /// PostgreSQL's limits, in bytes.
 const MAX_CHANNEL: usize = 63;
 const MAX_PAYLOAD: usize = 7999;
-/// Between two looks at the log, while a frontend has listeners.
+/// How often the log is polled while a frontend has listeners.
 const LOOK: Duration = Duration::from_millis(10);
 
-/// What a notification takes beside its texts, in the transaction's list and set.
+/// Memory overhead of a queued notification.
 const ENTRY_BYTES: usize = size_of::<Notification>() + 2 * (size_of::<Pending>() + size_of::<Queued>());
 
 /// A notification that waits for its transaction's commit.
@@ -39,7 +39,7 @@ fn deliver(frontend: &Frontend, notifications: &[Arc<Notification>]) {
     }
 }
 
-/// Passes on what is new in the log, and says whether anybody still listens.
+/// Delivers new notifications from the log. Returns whether listeners remain.
 fn relay(frontend: &Frontend) -> bool {
     let mut passed = frontend.relay().0.lock();
     let (catalog, entries) = (frontend.catalog(), frontend.registry().entries());
@@ -95,7 +95,7 @@ impl SessionControl {
         self.defer(Pending::Notify(queued, charge)).await
     }
 
-    /// Carries out what a transaction has asked for.
+    /// Applies a committed transaction's pending actions.
     pub(super) async fn commit(&self, pending: Vec<Pending>) -> Result<()> {
         let frontend = &self.frontend;
         let mut sent = Vec::new();

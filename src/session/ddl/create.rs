@@ -22,12 +22,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Whether a CREATE returns before its job has its rows.
+/// Whether a CREATE returns before its backfill ends.
 pub(crate) fn is_in_background(session: &Session, create: &CreateRelation) -> bool {
     create.relation.kind == RelationKind::MaterializedView && session.variables.is_on("background_ddl") && !create.exists
 }
 
-/// A relation as meta takes it.
+/// Builds the create request for meta.
 pub(crate) fn new_relation(session: &Session, create: &CreateRelation) -> Result<NewRelation> {
     let stored = |relation: &Relation| Relation {
         schema_name: stored_schema(session.database(), &relation.schema_name),
@@ -64,7 +64,7 @@ impl DdlRun<'_> {
         Ok(())
     }
 
-    /// Returns when the relation can be read: a view has taken in what was there. In a transaction it is staged.
+    /// Creates a relation and waits for its backfill. In a transaction the relation is staged.
     pub(super) async fn build(&mut self, create: &CreateRelation) -> Result<ObjectId> {
         let (session, cancel, relation) = (&mut *self.session, self.cancel, &create.relation);
         self.notices.extend(create.notices.iter().map(Notice::notice));
@@ -79,7 +79,7 @@ impl DdlRun<'_> {
         let id = create_or_cancel(session.frontend.coordinator(), &new, cancel).await?;
         session.transaction.created.extend(new.staging.map(|_| id));
         match &create.graph {
-            // Nothing comes that would close the epoch in which constants enter the view.
+            // A constant view has no input that would trigger the next barrier.
             Some(graph) if graph.is_constant() => {
                 let flushed = commit::flush(session, cancel).await;
                 self.notices.extend(flushed.is_err().then(|| Notice::notice("the view gets its rows with the next checkpoint")));
@@ -100,7 +100,7 @@ async fn create_or_cancel(coordinator: &Arc<dyn Coordinator>, new: &NewRelation,
     if let Err(e) = &created
         && cancel.reason().is_some()
     {
-        // It may have been done at the same moment; else nothing of it is left when the client gets its answer.
+        // Unless the CREATE has just completed, it is rolled back before the client gets a response.
         let _ = coordinator.cancel_create(token).await;
         created = match clock::timeout(CANCEL_TIMEOUT, creating).await {
             Some(Ok(id)) => Ok(id),
@@ -111,12 +111,12 @@ async fn create_or_cancel(coordinator: &Arc<dyn Coordinator>, new: &NewRelation,
     created
 }
 
-/// A generator gives rows at once, and who tries one looks at the view right away.
+/// Whether the job reads a generator, whose users expect rows immediately after CREATE.
 fn reads_generator(graph: &FragmentGraph) -> bool {
     graph.fragments.iter().any(|f| matches!(&f.head, Head::Source { spec, .. } if eddyline_connect::gives_rows_at_once(spec)))
 }
 
-/// Creates; again if a node went away meanwhile that was to run a part of it. Nothing is left of the attempt before.
+/// Creates a relation, retrying if a participating node fails. A failed attempt leaves nothing behind.
 pub(crate) async fn create_on_nodes(coordinator: &dyn Coordinator, token: u64, new: &NewRelation, cancel: &Cancel) -> Result<ObjectId> {
     let mut attempts = 1;
     loop {
@@ -129,12 +129,12 @@ pub(crate) async fn create_on_nodes(coordinator: &dyn Coordinator, token: u64, n
     }
 }
 
-/// So many nodes may go away one after the other during one CREATE.
+/// Bounds the retries after node failures.
 const CREATE_ATTEMPTS: usize = 5;
-/// How long a cancelled CREATE may take to leave.
+/// How long to wait for a cancelled CREATE to roll back.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Ends a CREATE whose client went away.
+/// Cancels a CREATE whose client disconnected.
 struct Unwanted {
     coordinator: Arc<dyn Coordinator>,
     token: u64,
@@ -150,7 +150,7 @@ impl Drop for Unwanted {
     }
 }
 
-/// Whether a relation's connector can be used so: its options are good, its owner may use them, and what it connects to is there.
+/// Checks a connector's options, its owner's privileges and its connection.
 /// `before`: the options before an ALTER. If only common ones differ, as for PAUSE, they are only validated. Gives the warnings.
 pub(super) async fn check_connector(
     session: &Session,

@@ -1,7 +1,7 @@
 //! Runs statements that change the catalog.
 //!
-//! A statement of one step outside a transaction is one request to meta. Any other is part of a transaction: [`staging`] builds what it creates out of
-//! sight, and its changes wait in [`crate::draft`] for the commit. [`create`] has CREATE, [`rows`] the steps over existing rows, [`replace`] the rebuilds.
+//! A single-step statement outside a transaction is one request to meta. Any other runs in a transaction: [`staging`] builds new relations
+//! invisibly, and `session_catalog` holds the changes until commit. [`create`] has CREATE, [`rows`] the steps over existing rows, [`replace`] the rebuilds.
 
 pub(crate) mod create;
 pub(crate) mod database;
@@ -22,7 +22,7 @@ use eddyline_sql::statement::{CreateRelation, Ddl, DdlStep, NEW_RELATION, TableL
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 use std::sync::Arc;
 
-/// A statement while it runs.
+/// The state of a running DDL statement.
 pub(crate) struct DdlRun<'a> {
     session: &'a mut Session,
     parameters: &'a [ArrayRef],
@@ -41,7 +41,7 @@ pub(crate) async fn create_one(session: &mut Session, create: &CreateRelation, c
     run(session, &Ddl::new(tag, vec![DdlStep::Create(Box::new(create.clone()))]), &[], cancel).await
 }
 
-/// A statement that is one change. `is_lenient`: what is there already, or is not, is no error.
+/// Applies one catalog change. `is_lenient` stands for IF EXISTS or IF NOT EXISTS.
 pub(crate) async fn change_one(
     session: &mut Session,
     change: CatalogChange,
@@ -103,7 +103,7 @@ pub(crate) async fn run(session: &mut Session, ddl: &Ddl, parameters: &[ArrayRef
     Ok(Outcome::done(tag).with_notices(notices))
 }
 
-/// What a statement's plan depends on of a table.
+/// The catalog entries of a table that a statement's plan depends on.
 fn definition(catalog: &Catalog, table: ObjectId) -> Vec<Arc<Relation>> {
     let others = catalog.dependents(table).chain(catalog.referencing(table).map(|(child, _)| child));
     catalog.relations.get(&table).into_iter().chain(others).cloned().collect()

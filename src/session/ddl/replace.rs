@@ -1,4 +1,4 @@
-//! CREATE OR REPLACE, the rewrite of a table, RECOVER: a relation and all that reads it are built beside the old ones, and take their places at the commit.
+//! CREATE OR REPLACE, table rewrites and RECOVER: a relation and its dependents are rebuilt, then swapped in at commit.
 
 use super::DdlRun;
 use crate::outcome::Outcome;
@@ -14,7 +14,7 @@ use eddyline_sql::statement::{Bound, CreateRelation, Ddl, DdlStep, Replace, Succ
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 use std::sync::Arc;
 
-/// Builds relations anew by their definitions; they are of the session's database.
+/// Rebuilds relations of the session's database from their definitions.
 pub(crate) async fn rebuild(session: &mut Session, relations: Vec<ObjectId>, cancel: &Cancel) -> Result<Outcome> {
     let step = DdlStep::Replace(Box::new(Replace { relations, successor: Successor::Same }));
     super::run(session, &Ddl::new("RECOVER", vec![step]), &[], cancel).await
@@ -58,7 +58,7 @@ impl DdlRun<'_> {
         Ok(())
     }
 
-    /// What a relation's definition makes of it now.
+    /// Rebinds a dependent's definition against the replacements.
     fn follower(&self, replace: &Replace, pairs: &[(ObjectId, ObjectId)], old: &Relation) -> Result<CreateRelation> {
         let statement = self.session.parse(&old.definition)?.into_iter().next().ok_or_else(|| Error::internal("an empty definition"))?;
         let mut catalog = self.after(replace, pairs);

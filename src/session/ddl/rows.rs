@@ -124,7 +124,7 @@ impl DdlRun<'_> {
         self.validate_unique(&created.ok_or_else(|| Error::internal("a new index is missing"))?).await
     }
 
-    /// Refuses a unique index over rows that repeat. It has the committed rows; the transaction's own may add or remove duplicates.
+    /// Fails if a unique index has duplicates. The index has the committed rows; the transaction's own may add or remove duplicates.
     pub(super) async fn validate_unique(&self, index: &Arc<Relation>) -> Result<()> {
         let Some(of) = index.index.as_ref().filter(|of| of.details.is_unique) else { return Ok(()) };
         let (point, spec) = (query::latest(self.session, &[of.table, index.id])?, KeySpec::of_index(index.id, of));
@@ -137,7 +137,7 @@ impl DdlRun<'_> {
     }
 }
 
-/// A failed CHECK, as the statement reports it that adds the constraint.
+/// Rewords a CHECK violation for the statement that adds the constraint.
 fn is_violated(table: &Relation, name: &str, error: Error) -> Error {
     if error.sqlstate() != SqlState::CHECK_VIOLATION {
         return error;

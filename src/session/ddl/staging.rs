@@ -1,4 +1,4 @@
-//! What a transaction's DDL needs in storage before its commit, and what is left of that afterwards.
+//! Staging and cleanup of the storage that transactional DDL needs before its commit.
 //!
 //! A new relation is built at once, but staged: it runs and has no name. A table gets the storage for new columns only when rows or jobs need it, as
 //! reserved columns. Neither is visible, so a crash at any point leaves the catalog as it was.
@@ -21,11 +21,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Replaced relations stay for so long, for statements that have found them by their name and not yet read them.
+/// Grace period for statements that have resolved a replaced relation and not yet read it.
 const GRACE: Duration = Duration::from_secs(3);
 /// How long a rollback waits for meta; what is staged is invisible anyway.
 const DISCARD_WAIT: Duration = Duration::from_secs(5);
-/// Between attempts to discard, and how many there are.
+/// Retry interval for discarding staged relations.
 const RETRY: Duration = Duration::from_secs(2);
 const RETRIES: usize = 100;
 
@@ -54,7 +54,7 @@ pub(super) fn record(session: &Session, mut change: CatalogChange) -> Result<()>
     session.view.push(change)
 }
 
-/// Prepares what a new relation reads, and says whose it is.
+/// Prepares the inputs of a new relation and assigns it to the transaction.
 pub(super) async fn begin(session: &mut Session, new: &NewRelation, cancel: &Cancel) -> Result<Staging> {
     for id in &new.relation.depends_on {
         expect(session, *id, false)?;
@@ -71,12 +71,12 @@ pub(super) async fn begin(session: &mut Session, new: &NewRelation, cancel: &Can
     Ok(Staging { node: session.frontend.node(), transaction, secrets: secrets.collect() })
 }
 
-/// Whether columns can be stored where others are.
+/// Whether `columns` are compatible with the stored ones.
 fn fits(columns: &[ColumnDef], stored: &[ColumnDef]) -> bool {
     columns.len() <= stored.len() && columns.iter().zip(stored).all(|(column, stored)| stored.nullable || !column.nullable)
 }
 
-/// Lets a table store the rows that the transaction's columns need.
+/// Reserves storage for the columns that the transaction adds to a table.
 pub(super) async fn reserve_columns(session: &Session, table: ObjectId, cancel: &Cancel) -> Result<()> {
     let (draft, committed) = (session.view.stored(), session.frontend.catalog());
     let Some((new, old)) = draft.relations.get(&table).zip(committed.relations.get(&table)) else { return Ok(()) };
@@ -171,7 +171,7 @@ pub(crate) async fn clean_up(frontend: &Frontend, before: &Catalog, transaction:
 }
 
 impl Frontend {
-    /// Drops in the background what a transaction of this node has staged, or what all have.
+    /// Drops the staged relations of one transaction, or of all on this node, in the background.
     pub(crate) fn discard_staged(&self, transaction: Option<u64>, pause: Duration) -> spawn::JoinHandle<()> {
         let (frontend, node) = (self.clone(), self.node());
         let staged = self.catalog().staged.values().filter(|of| of.node == node).map(|of| of.transaction).collect::<BTreeSet<_>>();

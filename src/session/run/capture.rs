@@ -1,4 +1,4 @@
-//! Statements of change data capture, and what CREATE and DROP do at the source database.
+//! CDC statements, and the effects of CREATE and DROP on the source database.
 
 use super::copy::quoted;
 use super::settings;
@@ -26,7 +26,6 @@ use std::ops::Bound::Unbounded;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Columns of what VERIFY TABLE answers.
 pub(crate) const DIFFERENCE: [&str; 2] = ["difference", "key"];
 /// How long a statement waits for a snapshot before it leaves that to the background.
 const SHORT_SNAPSHOT: Duration = Duration::from_secs(3);
@@ -43,7 +42,7 @@ fn source_of(catalog: &Catalog, table: &Relation) -> Result<Arc<Relation>> {
     source.cloned().ok_or_else(|| Error::user(SqlState::UNDEFINED_TABLE, "the source was dropped meanwhile"))
 }
 
-/// A source's connector with its secrets, and what keeps them out of errors.
+/// A source's connector with resolved secrets, and the redactor for its errors.
 struct Revealed {
     spec: ConnectorSpec,
     redactor: Redactor,
@@ -142,14 +141,14 @@ pub(crate) fn with_generated_names(catalog: &Catalog, create: &CreateRelation) -
     Ok(Some(create))
 }
 
-/// Checks a captured table against its source, and has the source log it.
+/// Validates a CDC table against the source database and enables its replication.
 pub(crate) async fn attach(session: &Session, table: &Relation, is_new: bool, cancel: &Cancel) -> Result<Vec<Notice>> {
     let revealed = Revealed::of(&session.frontend, &session.catalog(), &*source_of(&session.catalog(), table)?)?;
     let warnings = revealed.ask(cancel, capture::attach(&revealed.spec, &spec_of(table), is_new)).await?;
     Ok(warnings.into_iter().map(|warning| Notice::warning("01000", warning)).collect())
 }
 
-/// Removes from the source databases what the relations needed that have gone since `before`. A server that is away does not keep them here.
+/// Cleans up the source databases for relations dropped since `before`. An unreachable server only causes a warning.
 pub(crate) async fn release(frontend: &Frontend, before: &Catalog) -> Vec<Notice> {
     let (now, cancel, mut notices) = (frontend.catalog(), Cancel::default(), Vec::new());
     for gone in before.relations.values().filter(|relation| !now.relations.contains_key(&relation.id)) {
@@ -193,7 +192,7 @@ fn is_starting(frontend: &Frontend, relation: &Relation) -> Result<bool> {
     }
 }
 
-/// Returns when a table is not being copied. Fails if its source waits for the user.
+/// Waits for a table's snapshot. Fails if its source needs user action.
 pub(crate) async fn wait_for_snapshot(frontend: &Frontend, table: ObjectId, cancel: &Cancel) -> Result<()> {
     // RESUME and RESNAPSHOT reach the reader a moment after their statement has returned.
     let mut running_at = clock::now();

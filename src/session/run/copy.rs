@@ -1,4 +1,4 @@
-//! COPY, and rows that come without SQL (REST ingestion): both end as an INSERT would.
+//! COPY and REST ingestion, which share the write path of INSERT.
 
 use crate::connectors::Authorized;
 use crate::defaults::column_defaults;
@@ -46,7 +46,7 @@ pub(crate) async fn copy_in(session: &mut Session, copy: &CopyIn, rows: RecordBa
     Ok((count, epoch.unwrap_or_default()))
 }
 
-/// What the rows of a COPY become in their table. Writes nothing.
+/// Computes the table rows for a COPY without writing them.
 pub(crate) async fn new_rows(session: &Session, copy: &CopyIn, rows: RecordBatch, cancel: &Cancel) -> Result<(Arc<Relation>, RecordBatch)> {
     let catalog = session.view.stored();
     let relation = catalog
@@ -81,7 +81,7 @@ pub(crate) async fn new_rows(session: &Session, copy: &CopyIn, rows: RecordBatch
     eddyline_serving::write::rows::fitted(&relation, full).map(|rows| (relation, rows))
 }
 
-/// REPLAY ERRORS: decodes payloads again; those that are rows now are inserted, all or none.
+/// REPLAY ERRORS: decodes rejected payloads again and atomically inserts those that succeed.
 pub(crate) async fn replay(session: &mut Session, errors: &SelectQuery, spec: &ReplaySpec, into: &str, cancel: &Cancel) -> Result<Outcome> {
     session.check_writable("REPLAY ERRORS")?;
     let Authorized { spec, redactor } = session.frontend.authorizer(&session.view.stored()).connector(&spec.from, &spec.connector)?;
@@ -125,7 +125,7 @@ pub(crate) async fn insert(
     copy_in(session, &copy, rows, cancel).await
 }
 
-/// What becomes of rows that have these columns of a table.
+/// Binds an insert into the named columns of a table.
 pub(crate) fn bind_columns(session: &Session, table: &str, columns: &[String]) -> Result<CopyIn> {
     // COPY binds to exactly what is needed: an expression for each column over those that are given.
     let text = format!("COPY {table} ({}) FROM STDIN", columns.iter().map(|c| quoted(c)).collect::<Vec<_>>().join(", "));

@@ -16,25 +16,25 @@ use futures::stream::Fuse;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 
-/// Bytes that a SCROLL cursor may keep of what it has passed.
+/// Maximum size of a SCROLL cursor's buffer.
 const MAX_SCROLL_BYTES: usize = 256 << 20;
 
-/// An open cursor: a query at one read point, where it stands, and the rows around that place.
+/// An open cursor: a query at one read point, a position and buffered rows.
 pub struct Cursor {
     schema: SchemaRef,
     /// Never locked: the mutex only makes the session shareable between threads, which a stream alone is not.
     rows: Mutex<Fuse<RowStream>>,
     options: CursorOptions,
-    /// Rows that were read: with SCROLL all of them, else those from where the cursor stands.
+    /// Buffered rows: all with SCROLL, otherwise those from the current position on.
     kept: VecDeque<RecordBatch>,
-    /// Rows before the first one that is kept, and rows that were read at all.
+    /// Index of the first buffered row.
     first: usize,
     read: usize,
     bytes: usize,
     /// Memory of the rows that are kept.
     held: Charge,
     ended: bool,
-    /// 0: before the first row; n: on the n-th; one more than there are: behind the last.
+    /// 0 is before the first row, n is on the n-th row, and the row count plus 1 is after the last.
     position: usize,
 }
 
@@ -54,7 +54,7 @@ impl Cursor {
         self.options.hold
     }
 
-    /// Goes where the motion says; gives the rows that it passed or came to.
+    /// Moves the cursor and returns the rows that FETCH would.
     async fn travel(&mut self, motion: Motion) -> Result<RecordBatch> {
         let rows = match motion {
             Motion::Forward(count) => self.forward(count.map(clamp)).await?,
@@ -92,7 +92,7 @@ impl Cursor {
         Ok(take_record_batch(&rows, &reversed)?)
     }
 
-    /// To one row, which is given; there may be none at the ends.
+    /// Moves to a row and returns it, if it exists.
     async fn jump(&mut self, target: usize) -> Result<RecordBatch> {
         if target < self.position {
             self.check_back()?;
@@ -110,7 +110,7 @@ impl Cursor {
             .with_hint("Declare it with SCROLL option to enable backward scan."))
     }
 
-    /// Reads until so many rows were read, or all.
+    /// Reads until `rows` rows were read in total or the query ends.
     async fn read_to(&mut self, rows: usize) -> Result<()> {
         while !self.ended && self.read < rows {
             match self.rows.get_mut().next().await {
@@ -149,7 +149,7 @@ impl Cursor {
         Ok(concat_batches(&self.schema, &parts)?)
     }
 
-    /// Lets go of the rows before the one that the cursor stands on.
+    /// Frees the rows before the current position.
     fn forget(&mut self) {
         while let Some(batch) = self.kept.front() {
             let end = self.first + batch.num_rows();
@@ -159,13 +159,13 @@ impl Cursor {
             self.first = end;
             let left = self.held.bytes().saturating_sub(slice_bytes(batch));
             self.kept.pop_front();
-            // Less always fits.
+            // Shrinking cannot fail.
             let _ = self.held.resize(left);
         }
     }
 }
 
-/// A count that fits into memory's numbers.
+/// Converts a count to `usize`, saturating.
 fn clamp(count: u64) -> usize {
     usize::try_from(count).unwrap_or(usize::MAX)
 }
@@ -231,7 +231,7 @@ pub(crate) fn close(session: &mut Session, name: Option<&str>) -> Result<Outcome
     Ok(Outcome::done(Tag::Plain(if name.is_none() { "CLOSE CURSOR ALL" } else { "CLOSE CURSOR" }.into())))
 }
 
-/// 42P03.
+/// Fails with 42P03 if the cursor exists.
 pub(crate) fn check_new(session: &Session, name: &str) -> Result<()> {
     if session.cursors.contains_key(name) || session.feeds.contains_key(name) {
         return Err(Error::user(SqlState("42P03"), format!("cursor \"{name}\" already exists")));

@@ -1,4 +1,4 @@
-//! SUBSCRIBE: the changes of a relation as rows, for as long as the client reads, or in portions through a cursor.
+//! SUBSCRIBE: a relation's changes as an unbounded result or through a cursor.
 
 use crate::budget::Charge;
 use crate::feeds::Feed;
@@ -33,7 +33,7 @@ struct Shape {
     output: SchemaRef,
     /// The relation's columns in the output, by number.
     columns: Vec<usize>,
-    /// As RisingWave's cursors give them.
+    /// Use the layout of RisingWave's subscription cursors.
     has_op: bool,
     has_progress: bool,
     upto: Epoch,
@@ -52,7 +52,7 @@ impl Shape {
         }
     }
 
-    /// The rows of a piece of news; `None`: it has none.
+    /// The rows for a feed event, if any.
     fn rows(&self, news: &News, position: Epoch) -> Result<Option<RecordBatch>> {
         match news {
             News::Rows(rows) => self.batch(position, &vec![change::PUT; rows.num_rows()], rows.columns().to_vec(), true).map(Some),
@@ -72,7 +72,7 @@ impl Shape {
         }
     }
 
-    /// The columns that the client was told of: without those that were added since, and NULL for those that were dropped.
+    /// Projects to the columns at the feed's start: added ones are omitted, dropped ones are NULL.
     fn declared_columns(&self, part: &Part) -> Vec<ArrayRef> {
         let first = if self.has_op { 0 } else { 2 + usize::from(self.has_progress) };
         let fields = self.columns.iter().zip(&self.output.fields()[first..]);
@@ -101,7 +101,7 @@ impl Shape {
         Ok(RecordBatch::try_new(self.output.clone(), columns)?)
     }
 
-    /// Everything up to the epoch was told.
+    /// A progress row: all changes up to the epoch were delivered.
     fn progress(&self, epoch: Epoch) -> Result<RecordBatch> {
         let own: [ArrayRef; 2] = [Arc::new(Int64Array::from(vec![epoch.0 as i64])), Arc::new(BooleanArray::from(vec![true]))];
         let others = self.output.fields()[own.len()..].iter().map(|f| new_null_array(f.data_type(), 1));
@@ -181,7 +181,7 @@ pub(crate) async fn follow(session: &mut Session, follow: &Follow, cancel: &Canc
     })
 }
 
-/// Rows without an end. After those that are there comes an empty batch: they are to be sent now.
+/// An unbounded row stream. An empty batch tells the protocol to flush.
 fn rows(feed: Feed, shape: Shape, cancel: Cancel) -> RowStream {
     let empty = RecordBatch::new_empty(shape.output.clone());
     let changes = futures::stream::unfold(Some(feed), move |feed| {
@@ -216,15 +216,15 @@ struct Buffered {
 
 /// A cursor over changes. Rows leave its buffer only when a FETCH can no longer fail.
 pub(crate) struct FeedCursor {
-    /// Never locked, as in other cursors: the session is shareable so.
+    /// Never locked: the mutex only makes the session `Sync`.
     feed: Mutex<Feed>,
     shape: Shape,
     buffer: VecDeque<Buffered>,
-    /// The subscription that remembers how far the cursor is, and its name there.
+    /// The subscription that stores the cursor's position, and the cursor's name in it.
     stored: Option<(ObjectId, String)>,
     /// After the last row that was fetched.
     fetched: Position,
-    /// What the subscription remembers.
+    /// The position that the subscription has stored.
     acknowledged: Option<Position>,
     /// An error that may have cost rows: every later FETCH repeats it, so that none skips them.
     failure: Option<Error>,
@@ -250,7 +250,7 @@ impl FeedCursor {
         Ok(())
     }
 
-    /// Buffers up to so many rows: all that is committed now, or the first ones that come within the time. May be dropped at any point.
+    /// Buffers up to `most` rows: those already committed, or the first to arrive within `wait`. Cancel-safe.
     async fn fill(&mut self, most: usize, wait: Option<Duration>, mut memory: Charge) -> Result<()> {
         let mut count: usize = self.buffer.iter().map(|buffered| buffered.rows.num_rows()).sum();
         if let Some(failure) = &self.failure {
@@ -319,7 +319,7 @@ pub(crate) async fn fetch(session: &mut Session, name: &str, motion: Motion, wai
     let Motion::Forward(count) = motion else {
         return Err(Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, "cursor can only scan forward"));
     };
-    // While it is away nobody else can ask for it: a session runs one statement at a time.
+    // Removing it temporarily is safe: a session runs one statement at a time.
     let mut cursor = session.feeds.remove(name).ok_or_else(|| Error::internal("the cursor is gone"))?;
     let most = count.map_or(usize::MAX, |count| usize::try_from(count).unwrap_or(usize::MAX));
     let filled = cancel.race(async {
@@ -331,7 +331,7 @@ pub(crate) async fn fetch(session: &mut Session, name: &str, motion: Motion, wai
     Ok(Outcome::batch(Tag::Rows("FETCH"), fetched?))
 }
 
-/// CLOSE: what was fetched is done with.
+/// CLOSE: acknowledges the fetched rows.
 pub(crate) async fn close(session: &mut Session, name: Option<&str>) -> Result<()> {
     let closed: Vec<String> = session.feeds.keys().filter(|known| name.is_none_or(|name| name == *known)).cloned().collect();
     for name in closed {

@@ -1,4 +1,4 @@
-//! What is being created: in the background, waited for, not wanted any more.
+//! Background DDL, WAIT and CANCEL JOBS.
 
 use crate::ddl::create;
 use crate::outcome::{Notice, Outcome, Tag};
@@ -13,11 +13,9 @@ use eddyline_sql::statement::CreateRelation;
 use eddyline_types::{Error, JobId, ObjectId, Result, SqlState};
 use std::time::Duration;
 
-/// Between two looks at the catalog.
 const LOOK: Duration = Duration::from_millis(10);
-/// How long first rows are waited for.
 const FIRST_ROWS: Duration = Duration::from_millis(500);
-/// How long a CREATE may take to leave.
+/// How long to wait for a cancelled CREATE to roll back.
 const LEAVE: Duration = Duration::from_secs(10);
 
 fn is_being_created(catalog: &Catalog, id: ObjectId) -> bool {
@@ -56,13 +54,13 @@ pub(crate) async fn first_rows(session: &Session, id: ObjectId) {
         while frontend.rows_out(job) == 0 {
             clock::sleep(LOOK).await;
         }
-        // They can be read when the barrier behind them has passed.
+        // The rows become visible with the next barrier.
         let before = collected();
         while collected() == before {
             clock::sleep(LOOK).await;
         }
     };
-    // There may be none, for a query that leaves all out.
+    // The query may filter out all rows.
     let _ = clock::timeout(FIRST_ROWS, shown).await;
 }
 

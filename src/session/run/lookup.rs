@@ -1,4 +1,4 @@
-//! Rows by their whole keys, many at once, without a statement: for who asks the same thing again and again.
+//! Batched primary key lookups that bypass SQL planning.
 
 use crate::run::query;
 use crate::session::Session;
@@ -8,19 +8,19 @@ use eddyline_serving::Cancel;
 use eddyline_serving::reader::RelationReader;
 use eddyline_types::{Epoch, Error, Result, SqlState};
 
-/// Rows that were found: each with the place of its key among those asked for, places ascending.
+/// The result of a batched lookup.
 pub struct Found {
-    /// Places of the keys.
+    /// For each row, the index of its key in the request, ascending.
     pub places: Vec<usize>,
     /// The columns that were asked for.
     pub rows: RecordBatch,
-    /// When they were so.
+    /// The epoch that was read.
     pub epoch: Option<Epoch>,
     /// A warning if the relation is quarantined.
     pub notices: Vec<crate::Notice>,
 }
 
-/// Whether rows of a relation can be found so: it has a key of columns that can be seen, and keeps its rows by it.
+/// Whether a relation is stored and has a key of visible columns.
 pub fn has_lookup(relation: &Relation) -> bool {
     relation.table.is_some() && !relation.key.is_empty() && relation.key.iter().all(|c| !relation.columns[*c].hidden)
 }
@@ -42,7 +42,7 @@ pub(crate) async fn epoch_of(session: &mut Session, relation: &Relation, cancel:
     query::pin(session, &[relation.id], cancel).await?.epoch(relation.id).map(Some)
 }
 
-/// `key`: the values of each key column, in the order of `relation.key`. A NULL finds nothing. `None`: these rows are kept by another key.
+/// `key` has one array per column of `relation.key`; NULL matches nothing. Returns `None` if the storage key differs.
 pub(crate) async fn lookup(
     session: &mut Session,
     relation: &Relation,

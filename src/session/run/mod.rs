@@ -1,7 +1,8 @@
-//! Carries out bound statements: one file for each kind.
+//! Executes bound statements, with one module per kind.
 //!
-//! [`query`] (SELECT), [`jobs`] (what is being created), [`recover`], `failures` (who sees why a job failed), [`capture`] (change data capture), [`copy`], [`settings`] (SET, SHOW, EXPLAIN), `control` (BEGIN and its kin),
-//! [`named`] (PREPARE, EXECUTE), [`cursor`] (DECLARE, FETCH), [`follow`] (SUBSCRIBE), [`lookup`] (rows by key, without a statement), [`once`] (inserts that may be sent twice), [`store`] (VERIFY STORE, VACUUM FULL).
+//! `query` (SELECT), `jobs` (background DDL), `recover`, `failures` (redaction of job errors), `cdc`, `copy`, `settings` (SET, SHOW, EXPLAIN),
+//! `control` (transaction control), `named_statements` (PREPARE, EXECUTE), `cursor`, `subscribe`, `lookup` (reads by key),
+//! `idempotency` (retried inserts), `store` (VERIFY STORE, VACUUM FULL).
 //! Writes are in `crate::write`, DDL is in `crate::ddl`.
 
 pub mod capture;
@@ -89,7 +90,7 @@ pub(crate) async fn run(session: &mut Session, prepared: &Prepared, parameters: 
 
 async fn run_bound(session: &mut Session, bound: &Bound, parameters: &[ArrayRef], cancel: &Cancel) -> Result<Outcome> {
     match bound {
-        // Past `dispatch`, whose future is as large as that of its largest statement.
+        // Bypass `dispatch`, whose future is as large as that of its largest statement.
         Bound::Query(select) => Box::pin(query::select(session, select, parameters, cancel)).await,
         bound => dispatch(session, bound, parameters, cancel).await,
     }
@@ -106,22 +107,22 @@ fn is_read_first(bound: &Bound) -> bool {
     )
 }
 
-/// How often a statement is run again because a table was altered meanwhile: for 2.5 s.
+/// Retries after a concurrent ALTER, 2.5 s in total.
 const ALTERED: usize = 9;
 
-/// Whether nothing came of a statement that has failed, so that it can be run once more.
+/// Whether a failed statement had no effect and can be retried.
 fn is_repeatable(bound: &Bound, error: &Error) -> bool {
     match bound {
         _ if error.sqlstate() == SqlState("40P01") => false,
         Bound::Query(_) => matches!(error.kind(), ErrorKind::Internal | ErrorKind::Conflict),
         Bound::Dml(_) | Bound::Compound(_) | Bound::InsertRows { .. } => error.kind() == ErrorKind::Conflict,
-        // Somebody else has altered what it names, or dropped part of it.
+        // One of its objects was altered or dropped concurrently.
         Bound::Ddl(_) => error.kind() == ErrorKind::Conflict || error.sqlstate() == SqlState::UNDEFINED_TABLE,
         _ => false,
     }
 }
 
-/// Whether the catalog is another one than when a statement began. What ended the statement may be known here a little before that.
+/// Whether the catalog has changed since the statement began. The error may arrive shortly before the new catalog.
 async fn is_outdated(session: &Session, version: u64) -> bool {
     for _ in 0..10 {
         // A transaction gets many conflicts that are not about the catalog, and is run again by its client.
@@ -133,7 +134,7 @@ async fn is_outdated(session: &Session, version: u64) -> bool {
     false
 }
 
-/// What `set_config` has asked for in the query before.
+/// Applies the previous query's `set_config` calls.
 fn take_settings(session: &mut Session) -> Result<()> {
     let changes = std::mem::take(&mut *session.setting_changes.lock());
     for (name, value, local) in changes {

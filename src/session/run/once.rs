@@ -1,6 +1,6 @@
-//! Inserts that clients may send twice: the key of each request is kept beside the table, in the epoch of its rows.
+//! Idempotent inserts. A request's key is stored in the same epoch as its rows.
 //!
-//! The keys of a table are rows of a table of their own, so that only these two share a domain. It comes with the first key and goes with its table.
+//! Each table has its own key table, so only those two share a domain. It is created on first use and dropped with its table.
 
 use crate::frontend::{DATABASE, Frontend, Protocol, SessionOptions};
 use crate::run::copy;
@@ -21,39 +21,39 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Where the tables of keys are.
+/// The schema of the key tables.
 const SCHEMA: &str = "eddyline_requests";
-/// How long a key is remembered at least.
+/// Minimum retention of a key.
 const KEPT: &str = "24 hours";
-/// How often old keys of a table are looked for, while it gets new ones.
+/// How often expired keys are deleted while a table receives new ones.
 const SWEEP: Duration = Duration::from_secs(3600);
-/// Between two looks at the catalog, and how many there are.
+/// How often the catalog is polled for a new key table.
 const LOOK: Duration = Duration::from_millis(10);
 const LOOKS: usize = 1000;
-/// Characters of a key.
+/// Maximum key length in characters.
 const MAX_KEY: usize = 255;
 
 /// When old keys were deleted last, by table.
 #[derive(Default)]
 pub(crate) struct Sweeps(Mutex<HashMap<ObjectId, clock::Instant>>);
 
-/// What a client names so that it may send it again.
+/// A request that the client may retry.
 #[derive(Clone, Copy, Debug)]
 pub struct Request<'r> {
-    /// Its choice, once for each request.
+    /// Chosen by the client, unique per request.
     pub key: &'r str,
-    /// What it sends: another body under the same key is a mistake.
+    /// Reusing a key with a different body is an error.
     pub body: &'r [u8],
 }
 
-/// What became of a request.
+/// The result of an idempotent insert.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Done {
     /// Rows that it inserted.
     pub rows: u64,
-    /// Since when they are durable, at the latest.
+    /// An epoch at which the rows are durable.
     pub epoch: Epoch,
-    /// It was done before, and nothing was done now.
+    /// The request was a duplicate and wrote nothing.
     pub again: bool,
 }
 
@@ -69,13 +69,13 @@ pub(crate) async fn insert(
     if request.key.is_empty() || request.key.chars().count() > MAX_KEY {
         return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("a key of a request has 1 to {MAX_KEY} characters")));
     }
-    // Who may not insert makes no table for his keys either.
+    // Check the privilege before creating the key table.
     if !session.frontend.catalog().may(session.user(), Right::Insert, &Object::Relation(relation.id)) {
         let message = format!("permission denied for {} {}", relation.kind.name(), relation.name);
         return Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, message));
     }
     let keys = keys_of(&session.frontend, relation).await?;
-    // Two users may choose the same.
+    // Keys are scoped to the user.
     let name = format!("{}\n{}", session.user(), request.key);
     let key: ArrayRef = Arc::new(StringArray::from(vec![name]));
     let body: String = digest(&SHA256, request.body).as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
@@ -83,7 +83,7 @@ pub(crate) async fn insert(
     let desc = serving.pin(&[keys.id], Freshness::Latest)?.relation(keys.id)?.1;
     let stored = desc.key_codec()?.encode(std::slice::from_ref(&key), 1)?;
     let mut held = locks::none(session);
-    // The same request may be on its way.
+    // A duplicate may be in flight.
     locks::rows(session, &mut held, keys.id, Some(&stored), cancel).await?;
     let point = serving.pin(&[keys.id], Freshness::Latest)?;
     let reader = RelationReader::new(&point, keys.id)?;
@@ -94,7 +94,7 @@ pub(crate) async fn insert(
             return Err(Error::user(SqlState::UNIQUE_VIOLATION, message).with_hint("Take a new key for each request."));
         }
         let rows = before.column(1).as_primitive::<Int64Type>().value(0).cast_unsigned();
-        // It may be seen, and not be durable yet.
+        // The earlier insert may be visible but not yet durable.
         let epoch = reader.epoch();
         commit::flush(session, cancel).await?;
         return Ok(Done { rows, epoch, again: true });
@@ -122,12 +122,12 @@ pub(crate) async fn insert(
     Ok(Done { rows, epoch: epoch.unwrap_or_default(), again: false })
 }
 
-/// The table of a table's keys; made if there is none.
+/// Gets or creates a table's key table.
 pub(crate) async fn keys_of(frontend: &Frontend, relation: &Relation) -> Result<Arc<Relation>> {
     own_table(frontend, &format!("of_{}", relation.id)).await
 }
 
-/// A table of keys that the server keeps for itself; made if there is none.
+/// Gets or creates an internal key table.
 pub(crate) async fn own_table(frontend: &Frontend, name: &str) -> Result<Arc<Relation>> {
     if let Some(found) = frontend.catalog().find(SCHEMA, name) {
         return Ok(found.clone());
@@ -145,7 +145,7 @@ pub(crate) async fn own_table(frontend: &Frontend, name: &str) -> Result<Arc<Rel
     Err(Error::unavailable("the table of requests is not there yet").with_hint("Send the request again."))
 }
 
-/// A session of the server itself, whose writes are durable when they are answered.
+/// An internal session with synchronous commit.
 pub(crate) fn own_session(frontend: &Frontend, database: &str) -> Result<Session> {
     let options = SessionOptions {
         protocol: Protocol::Http,

@@ -22,7 +22,7 @@ pub(crate) async fn select(session: &mut Session, select: &SelectQuery, paramete
     profiled(session, select, parameters, cancel, None).await
 }
 
-/// EXPLAIN ANALYZE: runs a SELECT for what its operators did.
+/// EXPLAIN ANALYZE: runs a SELECT and returns its operator metrics.
 pub(crate) async fn analyze(session: &mut Session, select: &SelectQuery, lookup: Option<&str>, cancel: &Cancel) -> Result<Outcome> {
     let (start, profile) = (clock::monotonic_nanos(), Profile::default());
     let mut outcome = profiled(session, select, &[], cancel, Some(&profile)).await?;
@@ -97,7 +97,7 @@ pub(crate) fn stale_warnings(point: &ReadPoint, reads: &[ObjectId]) -> Vec<Notic
     reads.iter().filter_map(warning).collect()
 }
 
-/// Whether a relation has what a lookup wants: always, but for an index that is not level with its table.
+/// False only for an index that is out of sync with its table.
 fn is_readable(point: &ReadPoint, relation: ObjectId) -> bool {
     let index = point.catalog().relations.get(&relation).and_then(|r| r.index.as_ref());
     index.is_none_or(|index| point.indexes(index.table).any(|id| id == relation))
@@ -130,7 +130,7 @@ pub(crate) fn freshness(session: &Session) -> Freshness {
     if committed { Freshness::Committed } else { Freshness::Latest }
 }
 
-/// Pins a read point for relations (views among them have been expanded): never behind the session's own writes, never silently behind what it has read.
+/// Pins a read point that includes the session's own writes. Fails if earlier reads were rolled back. Views in `reads` are already expanded.
 pub(crate) async fn pin(session: &mut Session, reads: &[ObjectId], cancel: &Cancel) -> Result<ReadPoint> {
     pin_at(session, reads, freshness(session), cancel).await
 }
@@ -148,7 +148,7 @@ pub(crate) fn latest(session: &Session, reads: &[ObjectId]) -> Result<ReadPoint>
 
 async fn pin_at(session: &mut Session, reads: &[ObjectId], freshness: Freshness, cancel: &Cancel) -> Result<ReadPoint> {
     if session.transaction.is_implicit() && reads_changed_view(session, reads) {
-        // The statements of one text see their own changes in views, too: those are computed after a commit only.
+        // An implicit transaction must see its own writes in materialized views, which are updated only by a commit.
         commit::commit_so_far(session, cancel).await?;
     }
     session.transaction.note_query();
@@ -185,7 +185,7 @@ fn reads_changed_view(session: &Session, reads: &[ObjectId]) -> bool {
     upstream(&catalog, &views).into_iter().any(|table| session.transaction.changes().of(table).is_some())
 }
 
-/// 40001: what the session has read may be gone.
+/// The error (40001) for earlier reads that a recovery rolled back.
 fn rolled_back() -> Error {
     Error::new(ErrorKind::Conflict, SqlState::SERIALIZATION_FAILURE, "results that this session has read were rolled back by a recovery")
         .with_hint("Run the statement again; SET read_freshness = committed reads only what survives a recovery.")
@@ -204,7 +204,7 @@ async fn await_own_writes(session: &mut Session, reads: &[ObjectId], cancel: &Ca
             session.unseen_writes.remove(&job);
         } else if upstream(&catalog, reads).contains(&job.into()) {
             let seen = cancel.race(coordinator.wait_collected(job, generation, epoch)).await;
-            // A write that was rolled back is told once. It is not this statement that is lost, so running that again would hide it.
+            // Report a rolled-back write once. An automatic retry of this statement would hide the loss.
             if seen.as_ref().err().is_none_or(|error| error.sqlstate() == SqlState::SERIALIZATION_FAILURE) {
                 session.unseen_writes.remove(&job);
             }
@@ -222,7 +222,7 @@ fn earlier_write(error: Error) -> Error {
     told.with_detail(error.to_string()).with_hint("Run it again.")
 }
 
-/// Some relations, and all that they are computed from.
+/// The relations and their transitive inputs.
 pub(crate) fn upstream(catalog: &Catalog, relations: &[ObjectId]) -> BTreeSet<ObjectId> {
     let (mut open, mut seen) = (relations.to_vec(), BTreeSet::new());
     while let Some(id) = open.pop() {

@@ -1,4 +1,4 @@
-//! RECOVER: jobs that were given up run again. Those that have missed nothing go on where they stopped; views that others went on without are built anew.
+//! RECOVER restarts quarantined jobs. Those that missed no input resume; views that missed input are rebuilt.
 
 use crate::ddl::replace;
 use crate::outcome::{Outcome, Tag};
@@ -8,7 +8,7 @@ use eddyline_serving::Cancel;
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 use std::collections::BTreeSet;
 
-/// See the module's documentation. One that fails does not keep the others back.
+/// Recovers all quarantined jobs. One failure does not stop the others.
 pub(crate) async fn recover(session: &mut Session, cancel: &Cancel) -> Result<Outcome> {
     session.check_writable("RECOVER")?;
     let coordinator = session.frontend.coordinator().clone();
@@ -23,7 +23,7 @@ pub(crate) async fn recover(session: &mut Session, cancel: &Cancel) -> Result<Ou
     first.map_or_else(|| Ok(Outcome::done(Tag::Plain("RECOVER".into()))), Err)
 }
 
-/// What is quarantined still, with all that reads it. What hangs together is one group, in the order in which it was made.
+/// The quarantined relations and their dependents, grouped by dependency graph, in creation order.
 pub(crate) fn left(catalog: &Catalog) -> Vec<Vec<ObjectId>> {
     let mut groups: Vec<BTreeSet<ObjectId>> = vec![];
     for job in catalog.jobs.values().filter(|job| matches!(job.status, JobStatus::Quarantined { .. })) {
@@ -40,7 +40,7 @@ async fn build_anew(session: &mut Session, relations: Vec<ObjectId>, cancel: &Ca
     let catalog = session.catalog();
     let all: Vec<_> = relations.iter().filter_map(|id| catalog.relations.get(id)).collect();
     let Some(first) = all.first() else { return Ok(()) };
-    // Only what is computed from others: a table that is made anew has lost its rows.
+    // Only derived relations can be rebuilt: a table would lose its rows.
     let is_computed =
         |kind| matches!(kind, RelationKind::MaterializedView | RelationKind::View | RelationKind::Index | RelationKind::Subscription);
     if let Some(other) = all.iter().find(|r| !is_computed(r.kind)) {

@@ -9,7 +9,7 @@ use eddyline_serving::Cancel;
 use eddyline_sql::statement::SetRole;
 use eddyline_types::Result;
 
-/// What is kept of a password is a verifier; clients such as psql's `\password` send one themselves.
+/// Passwords are stored as SCRAM verifiers. Some clients, such as psql's `\password`, send a verifier directly.
 pub(crate) async fn set(session: &mut Session, role: &SetRole, cancel: &Cancel) -> Result<Outcome> {
     let verifier = match &role.password {
         Some(text) => Some(Verifier::parse(text).map_or_else(|| Verifier::of(text), Ok)?.to_string()),

@@ -1,4 +1,4 @@
-//! SET, SHOW, RESET, EXPLAIN, DISCARD: what only concerns the session.
+//! SET, SHOW, RESET, EXPLAIN and DISCARD.
 
 use crate::outcome::{Notice, Outcome, Tag};
 use crate::prepared::{json_plan, text_columns};
@@ -80,7 +80,7 @@ pub(crate) fn explain(lines: &[String], json: bool) -> Result<Outcome> {
     Ok(Outcome::batch(Tag::Rows("EXPLAIN"), RecordBatch::try_new(json_plan(), vec![column])?))
 }
 
-/// Lines as a list of nodes; those that are further in belong to the one above them.
+/// Writes plan lines as JSON nodes, nested by indentation.
 fn nodes(lines: &[String], out: &mut Vec<u8>) {
     let depth = |line: &String| line.len() - line.trim_start().len();
     out.push(b'[');
@@ -111,7 +111,7 @@ pub(crate) fn texts(tag: &'static str, names: &[&str], columns: Vec<Vec<String>>
     Ok(Outcome::batch(Tag::Rows(tag), RecordBatch::try_new(text_columns(names), arrays)?))
 }
 
-/// DISCARD: after ALL the session is as new.
+/// DISCARD. ALL resets the whole session.
 pub(crate) async fn discard(session: &mut Session, what: Discard, cancel: &Cancel) -> Result<Outcome> {
     if what == Discard::All {
         if session.transaction.is_open() && !session.transaction.is_implicit() {

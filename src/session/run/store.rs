@@ -1,4 +1,4 @@
-//! VERIFY STORE, VACUUM FULL and backups: what an operator asks of the store itself.
+//! Store maintenance: VERIFY STORE, VACUUM FULL and backups.
 
 use super::settings::texts;
 use crate::outcome::{Notice, Outcome, Tag};
@@ -6,13 +6,12 @@ use crate::session::Session;
 use eddyline_serving::Cancel;
 use eddyline_types::Result;
 
-/// Columns of what VERIFY STORE answers; `table_id` is that of `eddy_catalog.state_tables`.
+/// `table_id` refers to `eddy_catalog.state_tables`.
 pub(crate) const PROBLEM: [&str; 3] = ["object", "table_id", "problem"];
 
-/// Columns of what a backup answers.
 pub(crate) const BACKUP: [&str; 3] = ["backup", "objects", "bytes"];
 
-/// One row for each thing that is wrong, and a notice that says what was looked at.
+/// Returns one row per problem, and a notice with the totals checked.
 pub(crate) async fn verify(session: &Session, cancel: &Cancel) -> Result<Outcome> {
     let store = session.frontend.serving().store().clone();
     let found = cancel.race(store.verify()).await?;
@@ -29,7 +28,7 @@ pub(crate) async fn verify(session: &Session, cancel: &Cancel) -> Result<Outcome
     Ok(texts("VERIFY", &PROBLEM, columns)?.with_notices([Notice::notice(summary)]))
 }
 
-/// Waits until everything that was committed before takes no more room than it must.
+/// Waits for a full compaction of all committed data.
 pub(crate) async fn compact(session: &Session, cancel: &Cancel) -> Result<Outcome> {
     let store = session.frontend.serving().store().clone();
     cancel
@@ -41,7 +40,7 @@ pub(crate) async fn compact(session: &Session, cancel: &Cancel) -> Result<Outcom
     Ok(Outcome::done(Tag::Plain("VACUUM".into())))
 }
 
-/// Keeps what is committed now, to be restored later.
+/// Backs up the committed state.
 pub(crate) async fn back_up(session: &Session, name: Option<&str>, cancel: &Cancel) -> Result<Outcome> {
     let name = name.map_or_else(|| chrono::Utc::now().format("%Y%m%dT%H%M%SZ").to_string(), str::to_owned);
     let (store, coordinator) = (session.frontend.serving().store().clone(), session.frontend.coordinator().clone());

@@ -13,10 +13,9 @@ use eddyline_types::{Epoch, Error, ErrorKind, JobId, ObjectId, Result, SqlState}
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Changes by table.
 type TableChanges = Vec<(ObjectId, DmlChanges)>;
 
-/// How often tables are brought into one domain that a failure takes apart again.
+/// Attempts to merge tables into one domain, which a failure may split again.
 const JOINS: u32 = 10;
 
 /// Whether nothing was written because the table's job was restarted or moved.
@@ -29,14 +28,14 @@ pub(crate) fn fail_point(step: &str) -> Result<()> {
     if failpoint::hit_labelled("transaction.step", step) { Err(Error::unavailable(format!("fail point before {step}"))) } else { Ok(()) }
 }
 
-/// What the end of a transaction gives.
+/// The result of ending a transaction.
 #[derive(Default)]
 pub(crate) struct Ended {
     pub epoch: Option<Epoch>,
     pub notices: Vec<Notice>,
 }
 
-/// Ends the transaction that a statement has begun for itself, if it `is_own`, with the statement's result.
+/// If `is_own`, commits or rolls back the statement's autocommit transaction according to `result`.
 pub(crate) async fn end_own<T>(session: &mut Session, is_own: bool, result: Result<T>, cancel: &Cancel) -> Result<(T, Option<Epoch>)> {
     if !is_own {
         return result.map(|value| (value, None));
@@ -82,7 +81,7 @@ pub(crate) async fn commit_so_far(session: &mut Session, cancel: &Cancel) -> Res
     ended.map(|ended| session.notices.extend(ended.notices))
 }
 
-/// All that can still refuse a commit in the session.
+/// Runs the session's pre-commit steps, which may still abort the transaction.
 async fn prepare(session: &mut Session, cancel: &Cancel) -> Result<()> {
     constraints::check_deferred(session, None, cancel).await?;
     if session.view.len() > 0 {
@@ -163,7 +162,7 @@ pub(crate) async fn write_staged(session: &Session, rows: TableChanges, cancel: 
         .max())
 }
 
-/// Gives a gate up that was not closed, whatever has ended the commit.
+/// Aborts an open commit gate on drop.
 struct OpenGate(Option<(crate::frontend::Frontend, u64)>);
 
 impl Drop for OpenGate {
@@ -216,7 +215,7 @@ async fn hand_over(session: &Session, changes: TableChanges, locks: Option<&mut 
 }
 
 /// Sends changes to the tables' shards and waits as `synchronous_commit` says. Once sent, a change is no longer cancelled: only the waiting for it is.
-/// `again`: nobody else would try again when a table was moved.
+/// `again`: retry here if a table was moved, because the caller will not.
 pub(super) async fn apply(
     session: &mut Session,
     changes: TableChanges,
@@ -244,12 +243,12 @@ pub(super) async fn apply(
         Ok::<_, Error>(())
     };
     if !synchronous && !flush {
-        // Nobody waits, but whoever wants to change these rows.
+        // Asynchronous commit: only other writers of these rows wait.
         spawn::task("locks of a write", async move { drop(clock::timeout(timeout, collected).await) });
         return Ok(epoch);
     }
     let coordinator = session.frontend.coordinator().clone();
-    // Meta starts a checkpoint for statements by itself: when their rows wake the table, else when their commit is waited for.
+    // Meta starts the checkpoint itself: when the rows reach an idle table, or else when the commit is awaited.
     let visible = async {
         collected.await?;
         for (job, generation) in places.iter().filter(|_| synchronous) {
@@ -270,7 +269,7 @@ pub(super) async fn apply(
     Ok(epoch)
 }
 
-/// An error of writing to jobs, with what is wrong with them if it does not say so.
+/// Adds the jobs' last error to a write error that lacks a cause.
 fn with_cause(session: &Session, jobs: &BTreeSet<JobId>, error: Error) -> Error {
     if error.detail().is_some() || error.kind() == ErrorKind::User {
         let tables: Vec<_> = jobs.iter().map(|job| (*job).into()).collect();
@@ -283,7 +282,7 @@ fn with_cause(session: &Session, jobs: &BTreeSet<JobId>, error: Error) -> Error 
     }
 }
 
-/// Puts changes into one epoch. Several tables are brought into one domain first; a failure may take them apart again before the changes are there.
+/// Writes changes in one epoch. Several tables are first merged into one domain, which a failure may split before the changes arrive.
 async fn send(session: &Session, jobs: &BTreeSet<JobId>, changes: TableChanges, mut locks: Option<&mut Held>) -> Result<Written> {
     let mut attempts = 0;
     loop {

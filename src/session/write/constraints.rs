@@ -42,9 +42,9 @@ struct Check {
 
 enum CheckKind {
     Unique(KeySpec),
-    /// The child has got rows with the values.
+    /// The values were added to the child.
     Referencing(Arc<Reference>),
-    /// The parent has lost them.
+    /// The values were removed from the parent.
     Referenced(Arc<Reference>),
 }
 
@@ -136,7 +136,7 @@ pub(crate) fn collect(session: &mut Session, table: &Arc<Relation>, changes: &Dm
     session.transaction.collect(table, &desc, changes, held)
 }
 
-/// Adds the locked changes of one statement to the open transaction, with what foreign keys make of them, and checks the result.
+/// Buffers a statement's locked changes, applies referential actions, and checks the constraints.
 pub(crate) async fn collect_checked(session: &mut Session, changes: Vec<(Arc<Relation>, DmlChanges)>, cancel: &Cancel) -> Result<()> {
     for (table, changes) in changes.iter().filter(|_| session.transaction.snapshot.is_some()) {
         let desc = query::latest(session, &[])?.relation(table.id)?.1;
@@ -167,7 +167,7 @@ pub(crate) async fn collect_enforced(session: &mut Session, changes: Vec<(Arc<Re
     Ok(())
 }
 
-/// Rows before and after a write, with all stored columns. The first `updated` of both belong together.
+/// Before and after images, with all stored columns. The first `updated` rows of each form pairs.
 struct RowImages {
     old: RecordBatch,
     new: RecordBatch,
@@ -206,7 +206,7 @@ impl RowImages {
     }
 }
 
-/// What one statement has yet to do.
+/// The pending checks and referential actions of one statement.
 struct Enforcement<'a> {
     checks: Vec<Check>,
     actions: VecDeque<Action>,
@@ -271,7 +271,7 @@ impl Enforcement<'_> {
     }
 }
 
-/// ON DELETE or ON UPDATE, for some values that the parent has lost.
+/// An ON DELETE or ON UPDATE action for values that were removed from the parent.
 struct Action {
     reference: Arc<Reference>,
     kind: ReferentialAction,
@@ -281,7 +281,7 @@ struct Action {
 }
 
 impl Action {
-    /// Locks the referencing rows, and says what becomes of them.
+    /// Locks the referencing rows and computes their changes.
     async fn changes(&self, session: &mut Session, cancel: &Cancel) -> Result<DmlChanges> {
         let (reference, child) = (&self.reference, &self.reference.child);
         let point = query::latest(session, &[child.id])?;
@@ -316,7 +316,7 @@ impl Action {
         Ok(changes)
     }
 
-    /// For rows of the child, one column of what their parents have become.
+    /// For each child row, the new value of one parent key column.
     fn successor(&self, rows: &RecordBatch, old: &KeyValues, new: &KeyValues, part: usize) -> Result<ArrayRef> {
         let by_value: HashMap<Option<&[u8]>, u32> = old.bytes.iter().zip(0..).collect();
         let parents: UInt32Array = self.reference.parent_values(rows)?.bytes.iter().map(|value| by_value.get(&value).copied()).collect();

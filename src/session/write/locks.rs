@@ -28,12 +28,12 @@ pub(crate) async fn wait(locks: &mut Held, table: ObjectId, target: LockTarget<'
     }
 }
 
-/// Locks something of a table, for as long as `lock_timeout` allows. Gives whether it had to wait.
+/// Acquires a lock within `lock_timeout`. Returns whether it waited.
 pub(crate) async fn take(session: &Session, locks: &mut Held, table: ObjectId, target: LockTarget<'_>, cancel: &Cancel) -> Result<bool> {
     if session.transaction.created.contains(&table) || cancel.race(locks.try_lock(table, target)).await? {
         return Ok(false);
     }
-    // What has them may be written and only wait to be seen.
+    // The holder may only be waiting for a barrier to make its write visible.
     session.frontend.coordinator().hasten(table.into()).await?;
     cancel.race(wait(locks, table, target, session.variables.millis("lock_timeout"))).await.map(|()| true)
 }
@@ -49,7 +49,7 @@ pub(crate) async fn rows(
     take(session, locks, table, LockTarget::Rows(keys), cancel).await
 }
 
-/// Locks values of a key, whether a row has them or not. Very many are locked by locking the key.
+/// Locks key values, whether or not a row has them. Many values escalate to a lock on the whole key.
 pub(crate) async fn values(
     session: &Session,
     locks: &mut Held,

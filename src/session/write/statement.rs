@@ -1,4 +1,4 @@
-//! INSERT, UPDATE and DELETE: rows are computed, locked, found unchanged, and then written or collected for COMMIT.
+//! INSERT, UPDATE and DELETE: computes rows, locks them, rechecks them, then writes them or buffers them for COMMIT.
 
 use super::commit::{self, is_moved};
 use super::{constraints, isolation, locks};
@@ -20,12 +20,12 @@ use eddyline_types::{Epoch, ObjectId, Result};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often a statement is computed again because its rows were changed meanwhile.
+/// Maximum attempts under concurrent updates.
 const ATTEMPTS: usize = 100;
 
-/// How often a statement runs whose table is moved, or loses a node, each time. Not more often: it may be the rows that end the job.
+/// Attempts when the table's job moves or loses a node. Kept low because the rows themselves may crash the job.
 const MOVES: u32 = 3;
-/// Before the second time; twice as long before the third. For shards that are about to end.
+/// Initial backoff, doubled per attempt, which lets the old shards stop.
 const MOVE_PAUSE: Duration = Duration::from_millis(100);
 
 /// Runs a DML statement.
@@ -88,7 +88,7 @@ async fn run_once(session: &mut Session, dml: &Dml, parameters: &[ArrayRef], can
             let done = cancel.race(serving.compute_dml(&point, request)).await?;
             let keys = touched(&relation, &desc, &done.changes)?;
             let waited = !done.changes.is_empty() && lock_written(session, &mut held, relation.id, keys.as_ref(), dml.kind, cancel).await?;
-            // What was computed with the whole table locked is true. A snapshot is compared when its rows are handed over.
+            // Rows computed under a table lock need no recheck. Snapshot transactions are checked when their rows are buffered.
             let is_true = dml.kind == DmlKind::Insert || isolation::has_snapshot(session) || (keys.is_none() && attempt > 0);
             if !is_true && (waited || !is_current(session, &point, relation.id, keys.as_ref(), cancel).await?) {
                 continue;
@@ -112,7 +112,7 @@ async fn is_current(session: &Session, point: &ReadPoint, table: ObjectId, keys:
     cancel.race(are_unchanged(point, &query::latest(session, &[table])?, table, keys)).await
 }
 
-/// Very many new rows outside a block lock none: they are not computed from others, and must not keep other loads out.
+/// Locks the written rows. A bulk insert outside a block locks none: it depends on no stored rows and must not block other loads.
 async fn lock_written(
     session: &Session,
     held: &mut Held,
@@ -187,7 +187,7 @@ pub(super) async fn resolve(session: &Session, table: &Relation, insertion: Inse
     }
 }
 
-/// Inserts rows that came without a statement: all columns but a row id, as these store them. Returns how many, and their epoch.
+/// Inserts rows that are already in storage form, without a row ID. Returns their count and epoch.
 pub(crate) async fn insert(
     session: &mut Session,
     table: &Arc<Relation>,
@@ -236,7 +236,7 @@ async fn insert_once(
     Ok((done.affected, write(session, table, done.changes, held, cancel).await?))
 }
 
-/// A table as it is now, if rows that were computed for it are still right. While its writer's lock is held, it gets no constraint.
+/// The table's current definition, if rows computed for `table` are still valid. The writer's lock keeps new constraints out.
 pub(super) fn current(catalog: &Catalog, table: &Relation) -> Result<Arc<Relation>> {
     let now = catalog.relations.get(&table.id).filter(|now| !catalog.staged.contains_key(&now.id));
     now.filter(|now| std::ptr::eq(now.as_ref(), table) || now.columns == table.columns).cloned().ok_or_else(|| altered(table))
