@@ -60,11 +60,6 @@ impl Aligner {
         }
     }
 
-    /// How many channels there are.
-    pub fn channel_count(&self) -> usize {
-        self.channels.len()
-    }
-
     /// Accepts a message from a channel. Fails if the channels deliver barriers of different epochs.
     pub fn push(&mut self, channel: u32, message: Message, now_nanos: u64) -> Result<()> {
         let slot =

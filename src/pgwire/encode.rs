@@ -119,8 +119,8 @@ fn write_binary(array: &dyn Array, row: usize, shown: Presentation, out: &mut Ve
         T::Decimal32(_, s) | T::Decimal64(_, s) | T::Decimal128(_, s) | T::Decimal256(_, s) => {
             let text = TextColumn::new(array).text(row);
             // An unconstrained NUMERIC has the scale of its text form.
-            let shown = text.split_once('.').map_or(0, |(_, digits)| digits.len() as u16);
-            write_numeric(&text, if *array.data_type() == NUMERIC { shown } else { (*s).max(0) as u16 }, out);
+            let display_scale = text.split_once('.').map_or(0, |(_, digits)| digits.len() as u16);
+            write_numeric(&text, if *array.data_type() == NUMERIC { display_scale } else { (*s).max(0) as u16 }, out);
         }
         T::Utf8 => out.extend_from_slice(array.as_string::<i32>().value(row).as_bytes()),
         T::LargeUtf8 => out.extend_from_slice(array.as_string::<i64>().value(row).as_bytes()),

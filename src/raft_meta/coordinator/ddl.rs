@@ -1,4 +1,4 @@
-//! CREATE and DROP: how jobs join and leave domains, how domains merge and split.
+//! CREATE and DROP: how jobs join and leave domains.
 //!
 //! CREATE: enter the catalog (Raft) -> lock the domains of what it reads, merge them if several (drained first) -> build the job's
 //! shards -> attach them with a barrier -> backfill -> the next checkpoint commits and makes it visible in one command.
@@ -385,45 +385,6 @@ impl Coordinator {
         }
     }
 
-    /// Merges drained domains into the first of them.
-    pub(super) fn merge(&mut self, op: OpId, ids: &BTreeSet<DomainId>) -> DomainId {
-        let target = *ids.first().expect("a create that drains holds at least two domains");
-        let parts: Vec<_> = ids.iter().skip(1).filter_map(|id| self.domains.remove(id)).collect();
-        let domain = self.domains.get_mut(&target).expect("a locked domain is not removed");
-        for part in parts {
-            debug_assert!(part.drained() && part.is_running());
-            for job in &part.jobs {
-                if let Some(state) = self.jobs.get_mut(job) {
-                    state.domain = Some(target);
-                }
-            }
-            domain.jobs.extend(part.jobs);
-            // A table of a transaction may be dropped at any time.
-            domain.dropping.extend(part.dropping);
-            domain.dropping_since_us = domain.dropping_since_us.into_iter().chain(part.dropping_since_us).min();
-            domain.attempts.extend(part.attempts);
-            domain.last_epoch = domain.last_epoch.max(part.last_epoch);
-            domain.dirty |= part.dirty;
-            domain.idle_rounds = domain.idle_rounds.min(part.idle_rounds);
-            domain.requested |= part.requested;
-            domain.eager |= part.eager;
-            domain.request_tickets.extend(part.request_tickets);
-            domain.last_barrier_us = domain.last_barrier_us.min(part.last_barrier_us);
-            domain.last_checkpoint_us = domain.last_checkpoint_us.min(part.last_checkpoint_us);
-            domain.failures = domain.failures.max(part.failures);
-            domain.outages = domain.outages.max(part.outages);
-            if domain.paused != part.paused {
-                // The sources disagree: force the pause state to be sent again.
-                domain.paused = !self.paused;
-            }
-        }
-        // The executor learns of the merge with the next barrier.
-        domain.merged_at = domain.last_epoch;
-        domain.locked = Some(op);
-        domain.hold = false;
-        target
-    }
-
     pub(super) fn start_drop(&mut self, ticket: Ticket, ids: Vec<ObjectId>) {
         self.drop_all(Some(ticket), ids);
     }
@@ -535,57 +496,6 @@ impl Coordinator {
         }
         // `advance_ddl` has run for this event already: answer the statements now.
         self.advance_ddl();
-    }
-
-    /// After a drop: splits a domain into its connected components, once nothing is in flight.
-    pub(super) fn split_if_drained(&mut self, id: DomainId) {
-        let Some(domain) = self.domains.get(&id).filter(|d| d.split && d.locked.is_none() && self.stopping.is_none()) else { return };
-        if !matches!(domain.phase, Phase::Running | Phase::Waiting { .. }) {
-            return;
-        }
-        let mut parts = placement::components(&domain.jobs, |j| self.neighbours(j)).into_iter();
-        let (first, rest) = (parts.next().unwrap_or_default(), parts);
-        let ready = domain.drained() && domain.builds == 0;
-        let Some(domain) = self.domains.get_mut(&id) else { return };
-        if rest.len() == 0 {
-            domain.split = false;
-            domain.hold = false;
-            self.progress = true;
-            return;
-        }
-        if !ready {
-            domain.hold = true;
-            return;
-        }
-        domain.split = false;
-        domain.hold = false;
-        self.progress = true;
-        domain.jobs = first;
-        // Pending drops must follow their jobs, or those shards would never stop.
-        let dropping = std::mem::take(&mut domain.dropping);
-        let dropping_since_us = domain.dropping_since_us.take();
-        let share = |jobs: &BTreeSet<JobId>| -> BTreeSet<JobId> { dropping.intersection(jobs).copied().collect() };
-        domain.dropping = share(&domain.jobs);
-        domain.dropping_since_us = dropping_since_us.filter(|_| !domain.dropping.is_empty());
-        let model = (domain.attempt, domain.attempts.clone(), domain.phase, domain.last_epoch, domain.last_barrier_us);
-        let flags = (domain.dirty, domain.idle_rounds, domain.requested, domain.paused, domain.last_checkpoint_us, domain.failures);
-        let tickets = domain.request_tickets.clone();
-        for jobs in rest {
-            let leaving = share(&jobs);
-            let part = self.new_domain(jobs);
-            if let Some(part) = self.domains.get_mut(&part) {
-                part.dropping_since_us = dropping_since_us.filter(|_| !leaving.is_empty());
-                part.dropping = leaving;
-                (part.attempt, part.attempts, part.phase, part.last_epoch, part.last_barrier_us) = model.clone();
-                (part.dirty, part.idle_rounds, part.requested, part.paused, part.last_checkpoint_us, part.failures) = flags;
-                part.request_tickets = tickets.clone();
-            }
-            for ticket in &tickets {
-                if let Some(parts) = self.parts.get_mut(ticket) {
-                    parts.missing += 1;
-                }
-            }
-        }
     }
 }
 

@@ -25,6 +25,7 @@ mod failure;
 mod fleet;
 mod gate;
 mod join;
+mod merge_split;
 mod messages;
 mod moves;
 mod recovery;

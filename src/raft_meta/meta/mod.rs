@@ -1,10 +1,13 @@
 //! The handle of the meta service: plain async methods, no Raft or channel types.
 
+mod bootstrap;
+mod nodes;
+
 use crate::ask::{Answer, Ask, INTERRUPTED};
 use crate::cluster::feed;
 use crate::cluster::leader::{Leader, follow_state};
 use crate::cluster::member::{Member, MemberService};
-use crate::command::{Change, Command, Migration, NewRelation, Outcome};
+use crate::command::{Change, NewRelation};
 use crate::coordinator::{Coordinator, CoordinatorConfig, Reply};
 use crate::driver::{Driver, OWN_NODE, Request, VersionSink, now};
 use crate::epochs;
@@ -15,7 +18,6 @@ use crate::status::{BarrierRecord, MetaStatus};
 use eddyline_env::{clock, spawn};
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::control::{Executor, ExecutorEvent};
-use eddyline_protocol::node::{NodeInfo, Role};
 use eddyline_protocol::{Catalog, Frontiers, Version, VersionDelta, codec};
 use eddyline_rpc::Transport;
 use eddyline_types::{Epoch, Error, ErrorKind, JobId, NodeId, ObjectId, Result, SqlState};
@@ -28,8 +30,6 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 
 const REQUESTS: usize = 1024;
-/// A node without a heartbeat for this long is considered down.
-const GONE_MS: u64 = 3_000;
 /// Timeout of requests that need no work from a domain.
 const SHORT: Duration = Duration::from_secs(30);
 
@@ -171,56 +171,6 @@ impl Meta {
         Ok((Meta { inner: Arc::new(inner) }, service))
     }
 
-    /// Sets a new cluster's id and secret key. Only for its first member, as leader.
-    pub async fn found(&self, cluster: u64, key: Vec<u8>) -> Result<()> {
-        // The bootstrap is repeated if the node restarts before it has applied its log.
-        self.write_at_start(Change::Found { cluster, key }).await.or_else(|e| if self.cluster() == cluster { Ok(()) } else { Err(e) })
-    }
-
-    /// As [`Meta::found`], with the state of a backup. Version ids and [`Meta::leads`] continue from the given numbers or above.
-    pub async fn restore(&self, state: &[u8], first_version: u64, first_lead: u64, cluster: u64, key: Vec<u8>) -> Result<()> {
-        let mut state = MetaState::decode(state).map_err(|e| codec::unreadable("the backup", e))?;
-        Arc::make_mut(&mut state.version).id = state.version.id.max(first_version);
-        state.leads = state.leads.max(first_lead);
-        self.write_at_start(Change::Restore { state: state.encode()?, cluster, key }).await
-    }
-
-    /// The state to be migrated, if release 7d7718c wrote it.
-    pub fn unmigrated(&self) -> Option<Migration> {
-        let state = Some(self.state()).filter(|state| state.catalog.relations.values().any(|r| r.needs_migration))?;
-        Some(Migration { catalog: Catalog::clone(&state.catalog), version: Version::clone(&state.version) })
-    }
-
-    /// Commits the migrated state. To be called before [`Meta::start`].
-    pub async fn migrate(&self, migration: Migration) -> Result<()> {
-        self.write_at_start(Change::Migrate(Box::new(migration))).await
-    }
-
-    /// Writes a change while no coordinator runs.
-    async fn write_at_start(&self, change: Change) -> Result<()> {
-        let raft = self.inner.raft.as_ref().ok_or_else(|| Error::internal("only a member writes the meta log"))?;
-        let term = raft.await_leadership().await?;
-        let outcomes = raft.write(&Command { term, changes: vec![change] }).await?;
-        match outcomes.first() {
-            Some(Outcome::Refused(refusal)) => Err(refusal.to_error()),
-            _ => Ok(()),
-        }
-    }
-
-    /// The state for a backup, including all earlier changes. Omits the key, which must not be stored with the secrets.
-    pub async fn backup(&self) -> Result<(Arc<Version>, Vec<u8>)> {
-        self.confirm().await?;
-        let state = MetaState { key: Vec::new(), ..self.state().as_ref().clone() };
-        Ok((state.version.clone(), state.encode()?))
-    }
-
-    /// Waits until the cluster's identity is known here.
-    pub async fn wait_known(&self, wait: Duration) -> Result<()> {
-        let mut state = self.inner.state.clone();
-        let known = clock::timeout(wait, async move { state.wait_for(|s| s.cluster != 0).await.is_ok() }).await;
-        if known == Some(true) { Ok(()) } else { Err(Error::unavailable("no meta node was reached in time")) }
-    }
-
     /// Installs each committed version in the store and publishes its frontiers. For cluster nodes; runs until the process exits.
     pub async fn show(&self, store: impl VersionSink) {
         let mut state = self.inner.state.clone();
@@ -249,19 +199,6 @@ impl Meta {
                 return;
             }
         }
-    }
-
-    /// Adds this process to the cluster or updates its description; returns its node id.
-    pub async fn register(leader: &Leader, node: Option<NodeId>, info: NodeInfo, wait: Duration) -> Result<NodeId> {
-        match leader.ask(Ask::Register { node, info: Box::new(info) }, Some(wait)).await? {
-            (Answer::Plain(Reply::Registered(node)), _) => Ok(node),
-            _ => Err(wrong_answer()),
-        }
-    }
-
-    /// The processes of the cluster.
-    pub fn nodes(&self) -> BTreeMap<NodeId, NodeInfo> {
-        self.state().nodes.clone()
     }
 
     pub fn is_alone(&self) -> bool {
@@ -493,45 +430,6 @@ impl Meta {
             Reply::Lease(lease) => Ok(lease),
             _ => Err(wrong_answer()),
         }
-    }
-
-    /// Moves all shards of a compute node to others and gives it none until it starts again. Statements wait meanwhile, and nothing is lost.
-    pub async fn drain(&self, node: NodeId, wait: Duration) -> Result<()> {
-        let unknown = || Error::user(SqlState::UNDEFINED_OBJECT, format!("there is no node {node}"));
-        let mut info = self.nodes().get(&node).cloned().ok_or_else(unknown)?;
-        info.is_drained = true;
-        self.ask(Ask::Register { node: Some(node), info: Box::new(info) }, Some(SHORT)).await?;
-        self.ask(Ask::Vacate { node }, Some(wait)).await.map(drop)
-    }
-
-    /// Transfers leadership to a member. Writes pause for about a second.
-    pub async fn promote(&self, node: NodeId) -> Result<()> {
-        if self.is_alone() {
-            return Err(Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, "this server is alone: there is no other node that could lead"));
-        }
-        self.ask(Ask::Promote { node }, Some(SHORT)).await.map(drop)
-    }
-
-    /// If this node is the leader, transfers leadership, which is faster than waiting for an election.
-    pub async fn step_down(&self) -> Result<()> {
-        let status = self.status().await?;
-        let has_vote = |node: &NodeId| self.nodes().get(node).is_some_and(|info| info.does(Role::Meta));
-        let runs = |node: &NodeId| status.heard_ms.get(node).is_some_and(|ago| *ago < GONE_MS);
-        let successor = status.heard_ms.keys().find(|node| **node != self.inner.node && has_vote(node) && runs(node));
-        match successor.filter(|_| status.leader == Some(self.inner.node.0.into())) {
-            Some(successor) => self.promote(*successor).await,
-            None => Ok(()),
-        }
-    }
-
-    /// Removes a stopped node. A running node is rejected, since it would keep acting as part of the cluster.
-    pub async fn remove(&self, node: NodeId) -> Result<()> {
-        let status = self.status().await?;
-        if status.heard_ms.get(&node).is_some_and(|ago| *ago < GONE_MS) {
-            let error = Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, format!("node {node} runs"));
-            return Err(error.with_hint("Stop it first, and wait a few seconds."));
-        }
-        self.ask(Ask::Remove { node }, Some(SHORT)).await.map(drop)
     }
 
     /// Waits until all earlier changes are visible on this node.

@@ -1,0 +1,67 @@
+//! Node administration: registration, draining, leadership transfer and removal.
+
+use super::{Meta, SHORT, wrong_answer};
+use crate::ask::{Answer, Ask};
+use crate::cluster::leader::Leader;
+use crate::coordinator::Reply;
+use eddyline_protocol::node::{NodeInfo, Role};
+use eddyline_types::{Error, NodeId, Result, SqlState};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// A node without a heartbeat for this long is considered down.
+const GONE_MS: u64 = 3_000;
+
+impl Meta {
+    /// Adds this process to the cluster or updates its description; returns its node id.
+    pub async fn register(leader: &Leader, node: Option<NodeId>, info: NodeInfo, wait: Duration) -> Result<NodeId> {
+        match leader.ask(Ask::Register { node, info: Box::new(info) }, Some(wait)).await? {
+            (Answer::Plain(Reply::Registered(node)), _) => Ok(node),
+            _ => Err(wrong_answer()),
+        }
+    }
+
+    /// The processes of the cluster.
+    pub fn nodes(&self) -> BTreeMap<NodeId, NodeInfo> {
+        self.state().nodes.clone()
+    }
+
+    /// Moves all shards of a compute node to others and gives it none until it starts again. Statements wait meanwhile, and nothing is lost.
+    pub async fn drain(&self, node: NodeId, wait: Duration) -> Result<()> {
+        let unknown = || Error::user(SqlState::UNDEFINED_OBJECT, format!("there is no node {node}"));
+        let mut info = self.nodes().get(&node).cloned().ok_or_else(unknown)?;
+        info.is_drained = true;
+        self.ask(Ask::Register { node: Some(node), info: Box::new(info) }, Some(SHORT)).await?;
+        self.ask(Ask::Vacate { node }, Some(wait)).await.map(drop)
+    }
+
+    /// Transfers leadership to a member. Writes pause for about a second.
+    pub async fn promote(&self, node: NodeId) -> Result<()> {
+        if self.is_alone() {
+            return Err(Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, "this server is alone: there is no other node that could lead"));
+        }
+        self.ask(Ask::Promote { node }, Some(SHORT)).await.map(drop)
+    }
+
+    /// If this node is the leader, transfers leadership, which is faster than waiting for an election.
+    pub async fn step_down(&self) -> Result<()> {
+        let status = self.status().await?;
+        let has_vote = |node: &NodeId| self.nodes().get(node).is_some_and(|info| info.does(Role::Meta));
+        let runs = |node: &NodeId| status.heard_ms.get(node).is_some_and(|ago| *ago < GONE_MS);
+        let successor = status.heard_ms.keys().find(|node| **node != self.inner.node && has_vote(node) && runs(node));
+        match successor.filter(|_| status.leader == Some(self.inner.node.0.into())) {
+            Some(successor) => self.promote(*successor).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Removes a stopped node. A running node is rejected, since it would keep acting as part of the cluster.
+    pub async fn remove(&self, node: NodeId) -> Result<()> {
+        let status = self.status().await?;
+        if status.heard_ms.get(&node).is_some_and(|ago| *ago < GONE_MS) {
+            let error = Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, format!("node {node} runs"));
+            return Err(error.with_hint("Stop it first, and wait a few seconds."));
+        }
+        self.ask(Ask::Remove { node }, Some(SHORT)).await.map(drop)
+    }
+}
