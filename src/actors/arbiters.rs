@@ -32,13 +32,13 @@ impl Arbiters {
                 for arbiter in arbiters {
                     arbiter.stop();
                     if arbiter.join().is_err() {
-                        tracing::error!("an arbiter ended by a panic");
+                        tracing::error!("an arbiter thread panicked");
                     }
                 }
             });
         })
-        .map_err(|e| Error::internal(format!("cannot start the thread of the actors: {e}")))?;
-        let handles = rx.recv().map_err(|_| Error::internal("the thread of the actors ended while it started"))?;
+        .map_err(|e| Error::internal(format!("could not start the actor system thread: {e}")))?;
+        let handles = rx.recv().map_err(|_| Error::internal("the actor system thread exited during startup"))?;
         Ok(Arbiters { handles, system: Mutex::new(Some((stop, thread))) })
     }
 
@@ -52,7 +52,7 @@ impl Arbiters {
         let Some((stop, thread)) = self.system.lock().take() else { return };
         drop(stop);
         if thread.join().is_err() {
-            tracing::error!("the thread of the actors ended by a panic");
+            tracing::error!("the actor system thread panicked");
         }
     }
 }

@@ -407,7 +407,7 @@ impl Guard {
 impl Drop for Guard {
     fn drop(&mut self) {
         if !self.is_over {
-            self.fail(Failure { operator: "Task".into(), error: Error::internal("the thread of the shard ended") });
+            self.fail(Failure { operator: "Task".into(), error: Error::internal("the shard's thread exited") });
         }
         self.ended.cancel();
     }

@@ -124,7 +124,7 @@ async fn collect_garbage(store: &Store, lease: &dyn CompactorLease) {
             Ok(GARBAGE_AT_ONCE) => {}
             Ok(_) => break,
             Err(error) => {
-                tracing::warn!(%error, "garbage collection failed; a later tick tries again");
+                tracing::warn!(%error, "garbage collection failed; will retry");
                 break;
             }
         }
@@ -156,7 +156,7 @@ async fn compact(store: &Store, lease: &dyn CompactorLease, cpu_share: f64) {
             if error.kind() == ErrorKind::Cancelled {
                 return;
             }
-            tracing::warn!(%error, "a compaction failed; a later tick tries again");
+            tracing::warn!(%error, "a compaction failed; will retry");
             return clock::sleep(FAILED_PAUSE).await;
         }
         let took = start.elapsed();

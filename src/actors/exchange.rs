@@ -91,7 +91,7 @@ impl Post for Remote {
         if self.link.queue.send((self.address, channel, message)).is_err()
             && let Some(hub) = self.hub.upgrade()
         {
-            hub.failed(self.job, &broken(Error::unavailable("the connection to a node broke")));
+            hub.failed(self.job, &broken(Error::unavailable("connection to a compute node was lost")));
         }
     }
 }
@@ -127,7 +127,7 @@ impl Exchange {
         let link = match usable {
             Some(link) => link,
             None => {
-                let peer = self.directory.peer(node).ok_or_else(|| Error::unavailable(format!("node {node} is not known here")))?;
+                let peer = self.directory.peer(node).ok_or_else(|| Error::unavailable(format!("address of node {node} is unknown")))?;
                 let (queue, messages) = mpsc::unbounded_channel();
                 let link = Arc::new(Link { queue, jobs: Mutex::new(Some(BTreeMap::from([(job, 1)]))) });
                 spawn::task("exchange", run(Arc::downgrade(&link), Arc::downgrade(hub), peer, messages));
@@ -151,7 +151,7 @@ async fn run(link: Weak<Link>, hub: Weak<Hub>, peer: Peer, messages: mpsc::Unbou
 }
 
 async fn carry(peer: Peer, mut messages: mpsc::UnboundedReceiver<(Address, u32, Message)>) -> Result<()> {
-    let connection = clock::timeout(OPEN_WAIT, peer.connection()).await.unwrap_or_else(|| Err(Error::unavailable("no answer in time")))?;
+    let connection = clock::timeout(OPEN_WAIT, peer.connection()).await.unwrap_or_else(|| Err(Error::unavailable("timed out waiting for a response")))?;
     let mut stream = connection.open(EXCHANGE, Bytes::new(), OPEN_WAIT).await?;
     let peer_codec = stream.codec;
     let (sending, mut receiving) = stream.split();
@@ -207,7 +207,7 @@ async fn carry(peer: Peer, mut messages: mpsc::UnboundedReceiver<(Address, u32, 
                 drop(returned);
             }
         }
-        Err(Error::unavailable("a node ended a link"))
+        Err(Error::unavailable("exchange stream closed by peer"))
     };
     tokio::select! {
         result = send => result,
@@ -242,7 +242,7 @@ pub(crate) async fn serve(hub: &Arc<Hub>, stream: &mut Stream) -> Result<()> {
                     let Some(post) = mailbox(to) else { continue };
                     post.post(Input::Deliver { channel, message: Message::Watermarks(watermarks.into()) });
                 }
-                Header::Receipts(_) => return Err(Error::internal("a receipt for nothing")),
+                Header::Receipts(_) => return Err(Error::internal("unexpected acknowledgement on exchange stream")),
             }
         }
         Ok(())
@@ -270,7 +270,7 @@ async fn write(to: &Sending<'_>, header: &Header, rows: &[u8]) -> Result<()> {
 async fn read(from: &mut Receiving<'_>) -> Result<Option<(Header, Bytes)>> {
     let Some(mut bytes) = from.next_long().await? else { return Ok(None) };
     let length = bytes.try_get_u32().ok().map(|n| n as usize).filter(|n| *n <= bytes.len());
-    let length = length.ok_or_else(|| Error::corruption("a node sent half a message"))?;
+    let length = length.ok_or_else(|| Error::corruption("truncated exchange message"))?;
     let header = codec::decode(&bytes.split_to(length))?;
     Ok(Some((header, bytes)))
 }

@@ -345,7 +345,7 @@ impl Hub {
 
     /// Reports to meta that a checkpoint upload is stalled.
     pub fn stalled(&self, domain: DomainId, attempt: u64, error: Error) {
-        tracing::warn!(%domain, %error, "a checkpoint cannot be written, trying again");
+        tracing::warn!(%domain, %error, "could not upload checkpoint; retrying");
         metrics::counter!("eddyline_upload_retries_total").increment(1);
         self.tell(ExecutorEvent::Stalled { domain, attempt, error });
     }

@@ -396,7 +396,7 @@ impl DmlPort {
         if has(&changes.inserts, self.widths.0) && has(&changes.changes, self.widths.1) {
             return Ok(());
         }
-        Err(Error::new(ErrorKind::Conflict, SqlState::SERIALIZATION_FAILURE, "the table was altered at the same time")
+        Err(Error::new(ErrorKind::Conflict, SqlState::SERIALIZATION_FAILURE, "the table was altered concurrently")
             .with_hint("Run the statement again."))
     }
 
@@ -419,7 +419,7 @@ impl DmlPort {
 pub fn restarted() -> Error {
     let message = "the table's job was restarted before the statement's epoch was complete";
     Error::new(ErrorKind::Unavailable, SqlState::SERIALIZATION_FAILURE, message)
-        .with_hint("Nothing of the statement was stored. Run it again.")
+        .with_hint("The statement had no effect. Run it again.")
 }
 
 /// The receiving end of a table's DML queue.

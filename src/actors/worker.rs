@@ -283,7 +283,7 @@ impl Hub {
                 return Err(Error::new(
                     ErrorKind::Conflict,
                     SqlState::SERIALIZATION_FAILURE,
-                    "the tables of the transaction were taken apart",
+                    "could not serialize access: the transaction's tables are no longer in one domain",
                 )
                 .with_hint("Run the transaction again."));
             }
@@ -317,7 +317,7 @@ impl Hub {
         };
         let port = clock::timeout(self.config().dml_wait, find).await.flatten();
         port.ok_or_else(|| {
-            Error::unavailable(format!("table {relation} takes no changes at the moment"))
+            Error::unavailable(format!("table {relation} is recovering and cannot accept writes"))
                 .with_hint("Its job is starting or failing: see eddy_catalog.jobs.")
         })
     }

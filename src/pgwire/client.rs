@@ -30,7 +30,7 @@ pub trait Engine: Clone + Send + Sync + 'static {
     /// The error for a failed login.
     fn refuse_login(&self, user: &str, peer: IpAddr) -> impl Future<Output = Error> + Send {
         let _ = peer;
-        std::future::ready(Error::internal(format!("nobody asked {user} for a password")))
+        std::future::ready(Error::internal(format!("no password was requested from user {user}")))
     }
     /// The TLS configuration, if any.
     fn tls(&self) -> Option<Arc<ServerTls>> {
@@ -252,7 +252,7 @@ impl Client for Session {
 
     fn copy_columns(&self, copy: &CopyIn) -> Result<Vec<(String, DataType)>> {
         let catalog = self.catalog();
-        let dropped = || Error::user(SqlState::UNDEFINED_TABLE, "the table was dropped meanwhile");
+        let dropped = || Error::user(SqlState::UNDEFINED_TABLE, "the table was dropped concurrently");
         let relation = catalog.relations.get(&copy.relation).ok_or_else(dropped)?;
         copy.columns.iter().map(|c| relation.columns.get(*c).map(|c| (c.name.clone(), c.data_type.clone())).ok_or_else(dropped)).collect()
     }

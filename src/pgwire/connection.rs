@@ -138,7 +138,7 @@ async fn start<E: Engine>(wire: &mut Wire, peer: SocketAddr, engine: &E) -> Resu
     // Newer clients may start TLS directly, without SSLRequest.
     if wire.begins_with(TLS_HANDSHAKE).await? {
         let Some(tls) = engine.tls() else {
-            tracing::info!(%peer, "a Postgres client wants TLS, but the server has no certificate (tls_cert): its connection ends");
+            tracing::info!(%peer, "closing Postgres connection: client requested TLS, but the server has no certificate (tls_cert)");
             return Err(End::Gone);
         };
         let current = tls.identity();
@@ -161,7 +161,7 @@ async fn start<E: Engine>(wire: &mut Wire, peer: SocketAddr, engine: &E) -> Resu
                 }
             },
             Startup::Session { .. } if identity.is_none() && engine.tls().is_some_and(|tls| tls.is_required()) => {
-                let error = Error::user(SqlState("28000"), "the server takes encrypted connections only").with_hint("Use sslmode=require.");
+                let error = Error::user(SqlState("28000"), "the server accepts encrypted connections only").with_hint("Use sslmode=require.");
                 return Err(End::Fatal(error));
             }
             other => return Ok((other, identity)),
@@ -509,7 +509,7 @@ impl<C: Client> Connection<'_, C> {
             }
             if data.len > MAX_COPY_BYTES {
                 let error =
-                    Error::user(SqlState::LIMIT_EXCEEDED, format!("a COPY of more than {} MiB is not possible", MAX_COPY_BYTES >> 20));
+                    Error::user(SqlState::LIMIT_EXCEEDED, format!("COPY data exceeds the limit of {} MiB", MAX_COPY_BYTES >> 20));
                 return Ok(Err(error.with_hint("Send the rows with several COPY statements.")));
             }
         }

@@ -99,7 +99,7 @@ impl<C: Client> Connection<'_, C> {
         }
         if self.extended.statements.len() >= MAX_NAMES {
             return Ok(Err(Error::user(SqlState::LIMIT_EXCEEDED, "too many prepared statements on one connection")
-                .with_hint("DEALLOCATE what is not needed.")));
+                .with_hint("Use DEALLOCATE to release unused statements.")));
         }
         let statement = match self.client.parse(sql).map(|mut all| (all.pop(), all.is_empty())) {
             Err(e) => return Ok(Err(e)),

@@ -84,7 +84,7 @@ async fn accept<E: Engine>(listener: TcpListener, engine: E, shutdown: impl Futu
     let _ = stop.send(true);
     // All permits back: all connections have ended.
     if clock::timeout(SHUTDOWN_TIMEOUT, room.acquire_many(capacity as u32)).await.is_none() {
-        tracing::warn!("Postgres clients did not end in time and are cut off");
+        tracing::warn!("shutdown timeout reached; closing remaining Postgres connections");
     }
 }
 

@@ -146,7 +146,7 @@ impl Wire {
             return Err(End::Fatal(message::violation("received unencrypted data after SSL request")));
         }
         socket::secure(&mut self.input.half, &mut self.output, config).await.map_err(|error| {
-            tracing::info!(%error, "TLS with a Postgres client failed: its connection ends");
+            tracing::info!(%error, "closing Postgres connection: TLS handshake failed");
             End::Gone
         })
     }
@@ -161,7 +161,7 @@ impl Wire {
                     Some(Ok(0) | Err(_)) => return Err(End::Gone),
                     Some(Ok(written)) => written,
                     None => {
-                        tracing::info!("a client has not read its answer for {STALL:?}: its connection ends");
+                        tracing::info!("closing connection: client has not read results for {STALL:?}");
                         return Err(End::Gone);
                     }
                 },

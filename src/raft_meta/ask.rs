@@ -168,5 +168,5 @@ impl Ask {
 
 /// The error of a deposed leader; the caller should retry at the new one.
 pub(crate) fn interrupted() -> Error {
-    Error::new(ErrorKind::Unavailable, INTERRUPTED, "another node leads the meta group now")
+    Error::new(ErrorKind::Unavailable, INTERRUPTED, "the meta leader has changed")
 }

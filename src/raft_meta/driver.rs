@@ -151,13 +151,13 @@ impl Driver {
             NodeEvent::Up { node, executor } => {
                 // Discard the effects meant for the node's previous connection.
                 self.executors.remove(&node);
-                self.step(Event::NodeDown { node, error: Error::unavailable(format!("compute node {node} started again")) });
+                self.step(Event::NodeDown { node, error: Error::unavailable(format!("compute node {node} restarted")) });
                 self.executors.insert(node, executor);
                 self.step(Event::NodeUp { node });
             }
             NodeEvent::Down { node, error } => {
                 self.executors.remove(&node);
-                self.step(Event::NodeDown { node, error: error.context(format!("compute node {node} is gone")) });
+                self.step(Event::NodeDown { node, error: error.context(format!("compute node {node} is unavailable")) });
             }
             NodeEvent::Said { node, event } => self.step(Event::Executor { node, event }),
         }
@@ -265,7 +265,7 @@ impl Driver {
         let Some(executor) = self.executors.get(&node).cloned() else { return };
         let task = spawn::task("reset", async move {
             while clock::timeout(RESET_TIMEOUT, executor.reset(jobs.clone())).await.is_none() {
-                tracing::error!(?jobs, "shards do not end");
+                tracing::error!(?jobs, "timed out stopping shards; retrying");
             }
         });
         self.work.push(Box::pin(async move {

@@ -18,7 +18,7 @@ fn undefined(kind: &str, name: &str) -> Refusal {
 }
 
 fn missing(id: ObjectId) -> Refusal {
-    Refusal::new(RefusalCode::UndefinedTable, format!("relation with number {id} does not exist"))
+    Refusal::new(RefusalCode::UndefinedTable, format!("relation with ID {id} does not exist"))
 }
 
 fn in_use(what: String, detail: String) -> Refusal {
@@ -164,7 +164,7 @@ impl MetaState {
             return Err(Refusal::new(RefusalCode::UndefinedTable, "the sequence does not exist any more"));
         };
         if known != from {
-            return Err(Refusal::new(RefusalCode::Changed, "the sequence was changed at the same time"));
+            return Err(Refusal::new(RefusalCode::Changed, "the sequence was changed concurrently"));
         }
         if let Some(relation) = Arc::make_mut(&mut self.catalog).relations.get_mut(&id) {
             Arc::make_mut(relation).sequence = Some(to.clone());
@@ -174,7 +174,7 @@ impl MetaState {
 
     /// Changes a table's columns. Relations with ids from `next_object` on are planned against the new columns.
     fn alter_table(&mut self, new: &Relation, graph: Option<&FragmentGraph>, from: &[ColumnDef]) -> Result<Outcome, Refusal> {
-        let changed = || Refusal::new(RefusalCode::Changed, format!("table \"{}\" was altered at the same time", new.name));
+        let changed = || Refusal::new(RefusalCode::Changed, format!("table \"{}\" was altered concurrently", new.name));
         let known = self.catalog.relations.get(&new.id).filter(|r| r.has_columns(from) && !self.catalog.staged.contains_key(&r.id));
         let known = known.ok_or_else(changed)?;
         self.check_references(new)?;
@@ -197,7 +197,7 @@ impl MetaState {
                 let (mut graph, job) = (graph.clone(), job.ok_or_else(changed)?);
                 if !graph.take_over(job.id, &job.graph, |upstream| self.catalog.output_of(upstream)) {
                     let mut refusal = Refusal::new(RefusalCode::NotReady, format!("table \"{}\" cannot be altered", new.name));
-                    refusal.detail = Some("Its plan was made by an older version and has other parts.".into());
+                    refusal.detail = Some("Its plan was created by an older release and has a different structure.".into());
                     refusal.hint = Some("Create another table with these columns, and INSERT INTO .. SELECT.".into());
                     return Err(refusal);
                 }

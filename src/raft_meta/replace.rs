@@ -13,11 +13,11 @@ impl MetaState {
     pub(crate) fn swap(&mut self, pairs: &[(ObjectId, ObjectId)]) -> Result<Outcome, Refusal> {
         for (old, new) in pairs {
             if let Some(gone) = [old, new].into_iter().find(|id| !self.catalog.relations.contains_key(id)) {
-                return Err(Refusal::new(RefusalCode::Changed, format!("relation with number {gone} was dropped at the same time")));
+                return Err(Refusal::new(RefusalCode::Changed, format!("relation with ID {gone} was dropped concurrently")));
             }
             if let Some(reader) = self.catalog.dependents(*old).find(|r| pairs.iter().all(|(old, _)| *old != r.id)) {
                 let message =
-                    format!("{} {} was created at the same time, and reads what is to be replaced", reader.kind.name(), reader.name);
+                    format!("{} {} was created concurrently and depends on the relation being replaced", reader.kind.name(), reader.name);
                 return Err(Refusal::new(RefusalCode::Changed, message));
             }
         }

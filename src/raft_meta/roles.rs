@@ -48,7 +48,7 @@ impl MetaState {
         if name == ROOT && (role.max_sessions.is_some() || role.valid_until_ms.is_some()) {
             return Err(refused(
                 RefusalCode::DependentObjects,
-                "root has no limit: somebody must be able to take those of others away".into(),
+                "cannot set a limit for role root".into(),
             ));
         }
         if name == ROOT && (role.is_ordinary || role.cannot_login) {
@@ -208,7 +208,7 @@ fn belongs(relation: &eddyline_protocol::Relation, to: eddyline_types::ObjectId)
 fn check_object(catalog: &Catalog, object: &Object) -> Result<(), Refusal> {
     match catalog.owner_of(object) {
         Some(_) => Ok(()),
-        None => Err(refused(RefusalCode::UndefinedObject, "what the rights are on was dropped meanwhile".into())),
+        None => Err(refused(RefusalCode::UndefinedObject, "the object was dropped concurrently".into())),
     }
 }
 

@@ -157,7 +157,7 @@ impl MetaState {
             Change::Restore { state, cluster, key } => self.restore(state, *cluster, key),
             Change::Remove { node } => match self.nodes.remove(node) {
                 Some(_) => self.discard(|staging| staging.node == *node),
-                None => Err(Refusal::new(RefusalCode::UndefinedObject, format!("there is no node {node}"))),
+                None => Err(Refusal::new(RefusalCode::UndefinedObject, format!("node {node} does not exist"))),
             },
             Change::Lead { node } => {
                 (self.leads, self.leader) = (self.leads + 1, *node);
@@ -192,7 +192,7 @@ impl MetaState {
 
     fn restore(&mut self, backup: &[u8], cluster: u64, key: &[u8]) -> Result<Outcome, Refusal> {
         if self.cluster != 0 || !self.catalog.relations.is_empty() {
-            return Err(Refusal::new(RefusalCode::DuplicateObject, "only a new cluster can go on from a backup"));
+            return Err(Refusal::new(RefusalCode::DuplicateObject, "a backup can be restored only into a new cluster"));
         }
         let old = Self::decode(backup).map_err(|e| Refusal::new(RefusalCode::Stale, format!("the backup cannot be read: {e}")))?;
         // Coordinator numbers are part of generations and must never be reused.
@@ -273,7 +273,7 @@ impl MetaState {
     /// Whether a new relation may read this one.
     fn check_readable(&self, id: ObjectId) -> Result<(), Refusal> {
         let Some(relation) = self.catalog.relations.get(&id).filter(|r| self.catalog.is_visible(r.id)) else {
-            let message = format!("relation with number {id} does not exist");
+            let message = format!("relation with ID {id} does not exist");
             let mut refusal = Refusal::new(RefusalCode::UndefinedTable, message);
             refusal.detail = Some("It was dropped while the statement was being planned.".into());
             return Err(refusal);
@@ -283,7 +283,7 @@ impl MetaState {
                 let message = format!("{} \"{}\" is quarantined", relation.kind.name(), relation.name);
                 let mut refusal = Refusal::new(RefusalCode::NotReady, message);
                 refusal.detail = Some(reason.clone());
-                refusal.hint = Some("RECOVER lets it go on when the cause is mended.".into());
+                refusal.hint = Some("Fix the cause, then run RECOVER.".into());
                 Err(refusal)
             }
             Some(JobStatus::Running | JobStatus::Creating) | None => Ok(()),
@@ -315,7 +315,7 @@ impl MetaState {
         }
         for id in &ids {
             let Some(relation) = self.catalog.relations.get(id) else {
-                return Err(Refusal::new(RefusalCode::UndefinedTable, format!("relation with number {id} does not exist")));
+                return Err(Refusal::new(RefusalCode::UndefinedTable, format!("relation with ID {id} does not exist")));
             };
             let all = self.catalog.dependents(*id).chain(self.catalog.referencing(*id).map(|(child, _)| child));
             let dependents: Vec<&Arc<Relation>> = all.filter(|d| !ids.contains(&d.id)).collect();

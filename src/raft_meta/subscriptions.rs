@@ -19,7 +19,7 @@ impl MetaState {
     /// Records that a relation has a change feed reader, and removes expired entries.
     pub(crate) fn follow(&mut self, relation: ObjectId, now_ms: u64, until_ms: u64) -> Result<Outcome, Refusal> {
         if self.catalog.relations.get(&relation).is_none_or(|r| r.table.is_none()) {
-            return Err(Refusal::new(RefusalCode::UndefinedTable, format!("relation with number {relation} does not exist")));
+            return Err(Refusal::new(RefusalCode::UndefinedTable, format!("relation with ID {relation} does not exist")));
         }
         // Plans do not depend on this, so the catalog version is unchanged.
         let followed = &mut Arc::make_mut(&mut self.catalog).followed;

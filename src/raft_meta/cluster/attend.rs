@@ -76,7 +76,7 @@ impl Remote {
             answers.waiting.insert(id, sender);
             make(id)
         };
-        let gone = || Error::unavailable("the compute node is gone");
+        let gone = || Error::unavailable("the compute node is unavailable");
         self.orders.send(order).map_err(|_| gone())?;
         answer.await.map_err(|_| gone())?
     }
@@ -111,7 +111,7 @@ pub(crate) async fn serve(nodes: &mpsc::UnboundedSender<NodeEvent>, node: NodeId
     let (orders, mut queue) = mpsc::unbounded_channel();
     let answers: Arc<Mutex<Answers>> = Arc::default();
     let executor = Arc::new(Remote { orders, answers: answers.clone() });
-    let deposed = || Error::unavailable("this node does not lead any more");
+    let deposed = || Error::unavailable("this node is no longer the meta leader");
     nodes.send(NodeEvent::Up { node, executor }).map_err(|_| deposed())?;
     let send_orders = async {
         // Ends when the leader drops the node's executor.
@@ -148,8 +148,8 @@ pub async fn attend(leader: Arc<Leader>, node: NodeId, executor: Arc<dyn Executo
     let mut built = BTreeSet::new();
     loop {
         match session(&leader, node, &executor, &mut events, &mut built).await {
-            Ok(()) => tracing::info!("the leader has ended the session"),
-            Err(error) => tracing::info!(%error, "the leader is lost"),
+            Ok(()) => tracing::info!("the meta leader closed the control stream"),
+            Err(error) => tracing::info!(%error, "lost connection to the meta leader"),
         }
         executor.reset(std::mem::take(&mut built).into_iter().collect()).await;
         // Discard the events of stopped shards.
@@ -165,7 +165,7 @@ async fn session(
     built: &mut BTreeSet<JobId>,
 ) -> Result<()> {
     let mut stream = leader.open(method::ATTEND, codec::encode(&node)?.into(), FIND_WAIT).await?;
-    tracing::info!(%node, "attends the leader");
+    tracing::info!(%node, "connected to the meta leader");
     let codec_version = stream.codec;
     let (sending, mut receiving) = stream.split();
     let (done, mut answers) = mpsc::unbounded_channel();
@@ -204,7 +204,7 @@ async fn session(
         }
     };
     tokio::select! {
-        () = leader.replaced() => Err(Error::unavailable("another node leads")),
+        () = leader.replaced() => Err(Error::unavailable("the meta leader has changed")),
         result = obey => result,
         result = tell => result,
     }

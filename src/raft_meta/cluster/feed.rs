@@ -58,7 +58,7 @@ pub(crate) async fn serve(
             }
             match clock::timeout(PAUSE, applied.recv()).await {
                 None if is_current() => {}
-                None => return Err(Error::unavailable("this member does not hear of a leader")),
+                None => return Err(Error::unavailable("this meta node has no leader")),
                 Some(Ok(next)) if sent.is_some_and(|sent| next.number <= sent) && next.bytes.is_some() => {}
                 Some(Ok(Applied { number, term, bytes: Some(bytes) })) if sent == Some(number - 1) => {
                     let message = codec::encode(&Message::Command { term, bytes: bytes.to_vec() })?;
@@ -89,7 +89,7 @@ pub(crate) async fn follow(leader: Arc<Leader>, state: watch::Sender<Arc<MetaSta
             () = state.closed() => return,
         };
         if let Err(error) = result {
-            tracing::info!(%error, "the feed of the meta state ended; another member is asked");
+            tracing::info!(%error, "meta state feed closed; trying another member");
         }
         clock::sleep(PAUSE).await;
     }

@@ -123,7 +123,7 @@ impl Leader {
                     connected = connecting => connected.unwrap_or_else(|| Err(Error::unavailable(format!("{address} does not answer")))),
                     () = self.moved_from(&address) => {
                         has_moved = true;
-                        Err(Error::unavailable("another node leads"))
+                        Err(Error::unavailable("the meta leader has changed"))
                     }
                 };
                 match connected {
@@ -149,7 +149,7 @@ impl Leader {
                 self.last.lock().take_if(|last| *last == address);
             }
             if clock::now() >= deadline {
-                let error = Error::unavailable("no node leads the meta group at the moment");
+                let error = Error::unavailable("the meta group has no leader");
                 return Err(error
                     .with_detail(trouble.to_string())
                     .with_hint("A majority of the meta nodes must run and reach each other."));
@@ -183,7 +183,7 @@ impl Leader {
         };
         clock::timeout(wait, self.with_leader(wait, ask.is_repeatable(), attempt))
             .await
-            .unwrap_or_else(|| Err(Error::cancelled("no answer in time")))
+            .unwrap_or_else(|| Err(Error::cancelled("timed out waiting for a response")))
     }
 
     /// Opens a stream to the leader.
@@ -226,5 +226,5 @@ pub(crate) async fn follow_state(mut state: watch::Receiver<Arc<MetaState>>, lea
 
 fn unknown() -> Error {
     let message = "the meta leader was lost before it answered: it is not known whether the statement took effect";
-    Error::new(ErrorKind::Unavailable, SqlState("08007"), message).with_hint("Look before you run it again.")
+    Error::new(ErrorKind::Unavailable, SqlState("08007"), message).with_hint("Check whether it took effect before retrying.")
 }

@@ -51,11 +51,11 @@ impl Member {
         loop {
             let Some(term) = self.raft.elected().await else { return };
             if let Err(error) = self.raft.lead(term).await {
-                tracing::info!(term, %error, "was elected, and is none of the leaders any more");
+                tracing::info!(term, %error, "lost meta leadership right after the election");
                 clock::sleep(Duration::from_millis(50)).await;
                 continue;
             }
-            tracing::info!(term, "leads the meta group");
+            tracing::info!(term, "became the meta leader");
             // Wait for the bootstrap: a new cluster may be restored from a backup.
             let mut state = self.raft.state();
             let has_identity = tokio::select! {
@@ -96,7 +96,7 @@ impl Member {
                 _ = has_halted.changed() => {}
             }
             self.office.send_replace(None);
-            tracing::info!(term, "does not lead any more");
+            tracing::info!(term, "no longer the meta leader");
         }
     }
 
@@ -116,7 +116,7 @@ impl Member {
 
     fn office(&self) -> Result<Office> {
         self.office.borrow().clone().ok_or_else(|| {
-            let error = Error::new(ErrorKind::Unavailable, NOT_LEADER, "this node does not lead the meta group");
+            let error = Error::new(ErrorKind::Unavailable, NOT_LEADER, "this node is not the meta leader");
             match self.raft.leader_address() {
                 Some(address) => error.with_detail(address),
                 None => error,
@@ -154,7 +154,7 @@ async fn keep_members(raft: &RaftNode) {
         let wanted: BTreeMap<u64, String> =
             state.nodes.iter().filter(|(_, n)| n.does(Role::Meta)).map(|(id, n)| (u64::from(id.0), n.address.clone())).collect();
         if let Err(error) = raft.keep_members(&wanted).await {
-            tracing::warn!(%error, "the members of the meta group cannot be changed now");
+            tracing::warn!(%error, "could not change meta group membership");
         }
     }
 }

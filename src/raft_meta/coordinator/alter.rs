@@ -99,7 +99,7 @@ impl Coordinator {
         let alter = self.alters.get(&op)?;
         let is_late = alter.deadline_us <= self.now.mono_us;
         let Some(job) = self.jobs.get(&alter.job) else {
-            return Some(Err(Error::user(SqlState::UNDEFINED_TABLE, "the table was dropped meanwhile")));
+            return Some(Err(Error::user(SqlState::UNDEFINED_TABLE, "the table was dropped concurrently")));
         };
         match alter.state {
             AlterState::Waiting | AlterState::Draining(_) if self.stopping.is_some() => Some(Err(shutting_down())),
@@ -137,7 +137,7 @@ impl Coordinator {
             AlterState::Proposing(_) => None,
             AlterState::Restarting => {
                 if let Some(reason) = &job.quarantined {
-                    return Some(Err(quarantined("the altered table does not run", reason)));
+                    return Some(Err(quarantined("the altered table is quarantined", reason)));
                 }
                 let is_running = job.domain.and_then(|id| self.domains.get(&id)).is_some_and(|d| d.is_running());
                 (is_running || self.stopping.is_some()).then_some(Ok(()))

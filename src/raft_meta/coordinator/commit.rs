@@ -168,7 +168,7 @@ impl Coordinator {
                     let result = match outcome {
                         Outcome::Registered(node) => Ok(Reply::Registered(node)),
                         Outcome::Refused(refusal) => Err(refusal.to_error()),
-                        Outcome::Done | Outcome::Created(_) => Err(Error::internal("a node got no number")),
+                        Outcome::Done | Outcome::Created(_) => Err(Error::internal("node registration returned no ID")),
                     };
                     self.reply(ticket, result);
                 }

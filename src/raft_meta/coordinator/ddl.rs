@@ -134,7 +134,7 @@ impl Coordinator {
         let id = match outcome {
             Outcome::Created(id) => id,
             Outcome::Refused(refusal) => return self.end_create(op, Err(refusal.to_error())),
-            Outcome::Done | Outcome::Registered(_) => return self.end_create(op, Err(Error::internal("CREATE got no number"))),
+            Outcome::Done | Outcome::Registered(_) => return self.end_create(op, Err(Error::internal("CREATE returned no relation ID"))),
         };
         let Some(job) = self.catalog.jobs.get(&id.into()).cloned() else {
             return self.end_create(op, Ok(id));
@@ -226,9 +226,9 @@ impl Coordinator {
             let state = self
                 .jobs
                 .get(&upstream)
-                .ok_or_else(|| Error::user(SqlState::UNDEFINED_TABLE, "a relation that is read was dropped meanwhile"))?;
+                .ok_or_else(|| Error::user(SqlState::UNDEFINED_TABLE, "an upstream relation was dropped concurrently"))?;
             if let Some(reason) = &state.quarantined {
-                return Err(quarantined("a relation that is read is quarantined", reason));
+                return Err(quarantined("an upstream relation is quarantined", reason));
             }
             domains.extend(state.domain);
         }
@@ -507,7 +507,7 @@ pub(super) fn not_running() -> Error {
     Error::new(
         eddyline_types::ErrorKind::Unavailable,
         SqlState::NOT_IN_PREREQUISITE_STATE,
-        "the relations that are read are not running at the moment",
+        "upstream relations are not running",
     )
-    .with_hint("See eddy_catalog.jobs for what keeps them from running, and try again.")
+    .with_hint("See eddy_catalog.jobs for the cause, and try again.")
 }

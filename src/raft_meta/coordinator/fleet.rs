@@ -292,7 +292,7 @@ impl Coordinator {
     /// A compute node has connected; it has no shards.
     pub(super) fn node_up(&mut self, node: NodeId) {
         if self.fleet.nodes.contains(&node) {
-            self.node_down(node, &Error::unavailable(format!("compute node {node} started again")));
+            self.node_down(node, &Error::unavailable(format!("compute node {node} restarted")));
         }
         if !self.fleet.nodes.is_empty() {
             self.balance_soon();
@@ -306,7 +306,7 @@ impl Coordinator {
         if !self.fleet.nodes.remove(&node) {
             return;
         }
-        tracing::warn!(%node, %error, "a compute node is gone");
+        tracing::warn!(%node, %error, "lost a compute node");
         let waits = |orders: &BTreeMap<BuildTarget, Order>| -> Vec<BuildTarget> {
             orders.iter().filter(|(_, order)| order.missing.contains(&node)).map(|(target, _)| *target).collect()
         };

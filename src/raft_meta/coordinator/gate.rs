@@ -131,7 +131,7 @@ impl Coordinator {
             domains.extend(state.domain);
         }
         if domains.len() > 1 {
-            return Err(Error::new(ErrorKind::Conflict, SqlState::SERIALIZATION_FAILURE, "the tables of the transaction were taken apart"));
+            return Err(Error::new(ErrorKind::Conflict, SqlState::SERIALIZATION_FAILURE, "could not serialize access: the transaction's tables are no longer in one domain"));
         }
         // A restart would end a backfill.
         let creates = |id: &DomainId| self.jobs.values().any(|job| job.domain == Some(*id) && job.creating.is_some());

@@ -59,5 +59,5 @@ impl Coordinator {
 /// The error for a request that needs a quarantined job.
 pub(super) fn quarantined(message: &str, reason: &str) -> Error {
     let error = Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, message).with_detail(reason);
-    error.with_hint("RECOVER lets it go on when the cause is mended.")
+    error.with_hint("Fix the cause, then run RECOVER.")
 }

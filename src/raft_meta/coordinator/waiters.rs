@@ -97,8 +97,8 @@ fn answer(state: &JobState, generation: u64, epoch: Epoch) -> Option<Result<Repl
         Fate::Durable => Some(Ok(Reply::Done)),
         Fate::Lost => Some(Err(rolled_back(state.rolled_back_by.as_ref()))),
         Fate::Forgotten => {
-            let error = Error::new(ErrorKind::Unavailable, SqlState("08007"), "it is not known any more whether the change was committed");
-            Some(Err(error.with_hint("Look whether it is there before it is made again.")))
+            let error = Error::new(ErrorKind::Unavailable, SqlState("08007"), "commit status of the change is no longer known");
+            Some(Err(error.with_hint("Check whether it took effect before retrying.")))
         }
         Fate::Open => state.quarantined.as_deref().map(|reason| Err(quarantined("the relation's job is quarantined", reason))),
     }

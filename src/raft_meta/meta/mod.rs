@@ -237,7 +237,7 @@ impl Meta {
         store: impl VersionSink,
     ) -> Result<()> {
         let requests = self.inner.unstarted.lock().take().ok_or_else(|| Error::internal("meta was started twice"))?;
-        let raft = self.inner.raft.clone().ok_or_else(|| Error::internal("only a member decides"))?;
+        let raft = self.inner.raft.clone().ok_or_else(|| Error::internal("only a Raft member can run the coordinator"))?;
         let term = raft.await_leadership().await?;
         if self.state().codec < codec::VERSION {
             self.write_at_start(Change::EnableCodec(codec::VERSION)).await?;
@@ -483,7 +483,7 @@ impl Meta {
     pub async fn snapshot(&self, wait: Duration) -> Result<()> {
         match &self.inner.raft {
             Some(raft) => raft.snapshot(wait).await,
-            None => Err(Error::internal("this node is no member of the meta group")),
+            None => Err(Error::internal("this node is not a member of the meta group")),
         }
     }
 
@@ -533,7 +533,7 @@ impl Meta {
 }
 
 fn wrong_answer() -> Error {
-    Error::internal("meta gave an answer to another question")
+    Error::internal("unexpected response type from meta")
 }
 
 fn watch_catalog(mut state: watch::Receiver<Arc<MetaState>>) -> watch::Receiver<Arc<Catalog>> {
@@ -556,5 +556,5 @@ fn stopped() -> Error {
 }
 
 fn late(wait: Duration) -> Error {
-    Error::cancelled(format!("no answer within {} ms", wait.as_millis())).with_hint("The work may still be done.")
+    Error::cancelled(format!("no answer within {} ms", wait.as_millis())).with_hint("The request may still take effect.")
 }

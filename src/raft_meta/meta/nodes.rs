@@ -28,7 +28,7 @@ impl Meta {
 
     /// Moves all shards of a compute node to others and gives it none until it starts again. Statements wait meanwhile, and nothing is lost.
     pub async fn drain(&self, node: NodeId, wait: Duration) -> Result<()> {
-        let unknown = || Error::user(SqlState::UNDEFINED_OBJECT, format!("there is no node {node}"));
+        let unknown = || Error::user(SqlState::UNDEFINED_OBJECT, format!("node {node} does not exist"));
         let mut info = self.nodes().get(&node).cloned().ok_or_else(unknown)?;
         info.is_drained = true;
         self.ask(Ask::Register { node: Some(node), info: Box::new(info) }, Some(SHORT)).await?;
@@ -38,7 +38,7 @@ impl Meta {
     /// Transfers leadership to a member. Writes pause for about a second.
     pub async fn promote(&self, node: NodeId) -> Result<()> {
         if self.is_alone() {
-            return Err(Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, "this server is alone: there is no other node that could lead"));
+            return Err(Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, "cannot transfer leadership on a standalone server"));
         }
         self.ask(Ask::Promote { node }, Some(SHORT)).await.map(drop)
     }
@@ -59,7 +59,7 @@ impl Meta {
     pub async fn remove(&self, node: NodeId) -> Result<()> {
         let status = self.status().await?;
         if status.heard_ms.get(&node).is_some_and(|ago| *ago < GONE_MS) {
-            let error = Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, format!("node {node} runs"));
+            let error = Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, format!("node {node} is still running"));
             return Err(error.with_hint("Stop it first, and wait a few seconds."));
         }
         self.ask(Ask::Remove { node }, Some(SHORT)).await.map(drop)

@@ -45,12 +45,12 @@ impl RaftNode {
         let voter = membership.voter_ids().any(|id| id == successor).then(|| membership.get_node(&successor)).flatten();
         let address = voter.map(|node| node.addr.clone()).ok_or_else(|| {
             let error = Error::user(SqlState::UNDEFINED_OBJECT, format!("node {successor} has no vote in the meta group"));
-            error.with_hint("eddy_catalog.nodes shows who leads and who follows.")
+            error.with_hint("eddy_catalog.nodes shows the leader and its followers.")
         })?;
         let has = m.replication.as_ref().and_then(|all| all.get(&successor).copied().flatten()).map_or(0, |log| log.index);
         if has + CAUGHT_UP < m.last_log_index.unwrap_or(0) {
-            let error = Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, format!("node {successor} does not know yet what was decided"));
-            return Err(error.with_hint("Look whether it runs, and try again."));
+            let error = Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, format!("node {successor} has not caught up with the meta log"));
+            return Err(error.with_hint("Check that the node is running, and try again."));
         }
         let own = Local::new(Hello::new(&self.settings.cluster, self.node()), self.settings.transport.clone());
         let peer = Peer::new(address, own.to(successor), Arc::new(NothingServed));

@@ -145,7 +145,7 @@ impl RaftNode {
             let voters: BTreeMap<u64, BasicNode> = voters.iter().map(|(id, a)| (*id, BasicNode::new(a))).collect();
             match raft.initialize(voters).await {
                 Ok(()) | Err(RaftError::APIError(openraft::error::InitializeError::NotAllowed(_))) => {}
-                Err(e) => return Err(Error::internal(format!("cannot found the meta group: {e}"))),
+                Err(e) => return Err(Error::internal(format!("could not bootstrap the meta group: {e}"))),
             }
         }
         Ok(RaftNode { raft, state, settings, writer, feed, writes: RwLock::default() })
@@ -180,7 +180,7 @@ impl RaftNode {
         let outcomes = self.write(&Command { term, changes: vec![Change::Lead { node: NodeId(self.node() as u32) }] }).await?;
         match outcomes.as_slice() {
             [Outcome::Done] => Ok(()),
-            _ => Err(Error::unavailable("another node leads the meta group now")),
+            _ => Err(Error::unavailable("the meta leader has changed")),
         }
     }
 
@@ -238,7 +238,7 @@ impl RaftNode {
         let has_caught_up = |id: &u64| replicated.get(id).copied().flatten().is_some_and(|log| log.index + CAUGHT_UP >= last);
         let promoted: BTreeSet<u64> = wanted.keys().filter(|id| !voters.contains(id) && has_caught_up(id)).copied().collect();
         if !promoted.is_empty() {
-            tracing::info!(nodes = ?promoted, "members of the meta group vote from now on");
+            tracing::info!(nodes = ?promoted, "promoted meta learners to voters");
             return self.raft.change_membership(ChangeMembers::AddVoterIds(promoted), true).await.map(drop).map_err(|e| failed(&e));
         }
         // This node may have bootstrapped the group and not registered yet.
@@ -348,7 +348,7 @@ impl RaftNode {
     /// Stops the Raft task and closes the files.
     pub async fn shutdown(&self) {
         if let Err(e) = self.raft.shutdown().await {
-            tracing::warn!(error = %e, "the raft task ended badly");
+            tracing::warn!(error = %e, "the Raft task failed");
         }
         self.writer.close().await;
     }

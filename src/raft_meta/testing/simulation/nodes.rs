@@ -46,7 +46,7 @@ impl World {
     }
 
     fn node(&mut self, node: NodeId) -> &mut Node {
-        self.nodes.get_mut(&node).unwrap_or_else(|| panic!("there is no node {node}"))
+        self.nodes.get_mut(&node).unwrap_or_else(|| panic!("node {node} does not exist"))
     }
 
     pub(super) fn build(&mut self, node: NodeId, target: BuildTarget, build: Build) {
