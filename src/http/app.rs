@@ -56,7 +56,7 @@ impl App {
         match clock::timeout(self.options.admission_wait, self.slots.clone().acquire_owned()).await {
             Some(Ok(slot)) => Ok(slot),
             Some(Err(_)) | None => {
-                let error = Error::new(ErrorKind::Unavailable, SqlState::TOO_MANY_CONNECTIONS, "too many requests at a time");
+                let error = Error::new(ErrorKind::Unavailable, SqlState::TOO_MANY_CONNECTIONS, "too many concurrent requests");
                 Err(error.with_hint("Try again later.").into())
             }
         }
@@ -88,7 +88,7 @@ impl App {
         let mut task = AbortOnDrop(spawn::task("http request", future));
         match clock::timeout(self.options.deadline, &mut task.0).await {
             Some(Ok(answer)) => answer,
-            Some(Err(e)) if e.is_panic() => Err(Error::internal("the request ended with a bug; see the log").into()),
+            Some(Err(e)) if e.is_panic() => Err(Error::internal("request handler panicked; see the server log").into()),
             Some(Err(_)) => Err(Error::new(ErrorKind::Unavailable, SqlState::ADMIN_SHUTDOWN, "the server is shutting down").into()),
             None => Err(Error::cancelled(format!("the request took longer than {} s", self.options.deadline.as_secs())).into()),
         }
@@ -124,7 +124,7 @@ impl App {
         };
         match clock::timeout(self.options.deadline, read).await {
             Some(done) => done?,
-            None => return Err(Error::cancelled("the request's body did not arrive in time").into()),
+            None => return Err(Error::cancelled("timed out reading the request body").into()),
         }
         Ok(Body { bytes: body.freeze(), _held: held })
     }

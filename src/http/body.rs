@@ -25,7 +25,7 @@ pub(crate) fn decode(kind: &str, body: &[u8], relation: &Relation, defaults: &De
     let table = Table::new(relation, defaults);
     let text = || {
         if transcode::is_compressed(body) {
-            return Err(Failure::bad_request("the request's body is compressed: say so in Content-Encoding"));
+            return Err(Failure::bad_request("compressed request body requires a Content-Encoding header"));
         }
         Ok(transcode::to_utf8(body, None, body.len() as u64 * MAX_GROWTH)?)
     };
@@ -39,7 +39,7 @@ pub(crate) fn decode(kind: &str, body: &[u8], relation: &Relation, defaults: &De
         "text/csv" => Ok(table.csv(utf8(&text()?)?.as_bytes())?),
         "application/vnd.apache.arrow.stream" => {
             let read = crate::arrow_stream::read(body);
-            Ok(table.arrow(&read.map_err(|e| Failure::bad_request(format!("the request's body is no Arrow stream: {e}")))?)?)
+            Ok(table.arrow(&read.map_err(|e| Failure::bad_request(format!("invalid Arrow stream in request body: {e}")))?)?)
         }
         other => {
             let error = Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("rows cannot be read as \"{other}\""))

@@ -33,10 +33,10 @@ const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 const DATA: &[u8] = b"data: ";
 
 /// `GET /v1/views/{name}/changes?from=snapshot|now|<epoch>`.
-#[utoipa::path(get, path = "/v1/{views|tables|subscriptions}/{name}/changes", operation_id = "follow*", summary = "The rows, and then every change of them, as server-sent events or as messages of a WebSocket", description = "", params(
-    ("from" = Option<String>, Query, description = "snapshot (without it), now, or an epoch after which the changes are told"),
-    ("last_event_id" = Option<String>, Query, description = "As the header, for who cannot send one"),
-    ("Last-Event-ID" = Option<String>, Header, description = "Id of the last event that the client has: the feed goes on behind it")
+#[utoipa::path(get, path = "/v1/{views|tables|subscriptions}/{name}/changes", operation_id = "follow*", summary = "Stream a snapshot and later changes as server-sent events or WebSocket messages", description = "", params(
+    ("from" = Option<String>, Query, description = "Start position: snapshot (default), now, or an epoch to resume after"),
+    ("last_event_id" = Option<String>, Query, description = "Alternative to the Last-Event-ID header"),
+    ("Last-Event-ID" = Option<String>, Header, description = "Resume after the event with this ID")
 ), responses((status = 200, description = "Events", body = String, content_type = "text/event-stream"), (status = 101, description = "A WebSocket")))]
 pub(crate) async fn get(
     request: HttpRequest,
@@ -54,7 +54,7 @@ pub(crate) async fn get(
     let session = app.session(&request, None, vec![])?;
     let (mut from, mut begins_again) = (from(asked.as_deref())?, false);
     if let Some(id) = &last {
-        from = FeedFrom::After(epoch(id).ok_or_else(|| Failure::bad_request(format!("\"{id}\" is no id of an event")))?);
+        from = FeedFrom::After(epoch(id).ok_or_else(|| Failure::bad_request(format!("\"{id}\" is not a valid event ID")))?);
         begins_again = true;
     }
     let feed = app
@@ -96,8 +96,7 @@ fn from(asked: Option<&str>) -> Result<FeedFrom, Failure> {
         None | Some("snapshot") => FeedFrom::Snapshot,
         Some("now") => FeedFrom::Now,
         Some(text) => FeedFrom::After(
-            epoch(text)
-                .ok_or_else(|| Failure::bad_request(format!("parameter \"from\" is neither snapshot nor now nor an epoch: \"{text}\"")))?,
+            epoch(text).ok_or_else(|| Failure::bad_request(format!("parameter \"from\" must be snapshot, now or an epoch: \"{text}\"")))?,
         ),
     })
 }
@@ -231,7 +230,7 @@ fn socket(
         return Ok(refusal);
     }
     let (response, mut session, mut said) =
-        actix_ws::handle(request, payload).map_err(|e| Failure::bad_request(format!("this is no handshake of a WebSocket: {e}")))?;
+        actix_ws::handle(request, payload).map_err(|e| Failure::bad_request(format!("invalid WebSocket handshake: {e}")))?;
     actix_web::rt::spawn(async move {
         let _task = task;
         loop {

@@ -55,6 +55,7 @@ pub(crate) async fn get() -> HttpResponse {
 /// An error in RFC 9457 format, with the fields of a PostgreSQL error.
 #[derive(ToSchema)]
 #[expect(dead_code, reason = "only described: `failure` writes it")]
+#[schema(as = Problem)]
 pub(crate) struct Problem {
     /// The HTTP reason phrase.
     title: String,

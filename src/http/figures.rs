@@ -16,7 +16,7 @@ const LABELS: [&str; 2] = ["job=\"", "relation=\""];
 const TICKS: f64 = 100.0;
 
 /// `GET /metrics`, for Prometheus.
-#[utoipa::path(get, path = "/metrics", operation_id = "getMetrics", summary = "Figures for Prometheus", description = "", responses((status = 200, description = "The text format of Prometheus", body = String, content_type = "text/plain")))]
+#[utoipa::path(get, path = "/metrics", operation_id = "getMetrics", tag = "figures", summary = "Get Prometheus metrics", description = "", responses((status = 200, description = "The text format of Prometheus", body = String, content_type = "text/plain")))]
 pub(crate) async fn metrics(app: web::Data<App>) -> HttpResponse {
     let catalog = app.frontend.default_catalog();
     let names = catalog.jobs.keys().map(|job| (job.to_string(), name(&catalog, *job))).collect();
@@ -25,7 +25,7 @@ pub(crate) async fn metrics(app: web::Data<App>) -> HttpResponse {
     families.push(Family {
         name: "eddyline_build_info",
         kind: "gauge",
-        help: "The version that runs",
+        help: "Server version",
         samples: vec![(format!("version=\"{}\"", env!("CARGO_PKG_VERSION")), 1.0)],
     });
     families.extend(watermarks(&catalog, &app.frontend.watermarks()));
@@ -108,8 +108,8 @@ fn jobs_of(catalog: &Catalog) -> Vec<Family> {
     }
     let family = |name, help, samples| Family { name, kind: "gauge", help, samples };
     vec![
-        family("eddyline_job_info", "The relation that a job is of", names),
-        family("eddyline_job_running", "Whether the job runs: 0 while it is created, and when it was given up", running),
+        family("eddyline_job_info", "Maps a job ID to its relation", names),
+        family("eddyline_job_running", "1 if the job is running, 0 while it is being created or is quarantined", running),
     ]
 }
 
@@ -162,11 +162,11 @@ fn process() -> Option<Vec<Family>> {
     let family = |name, kind, help, value: f64| Family { name, kind, help, samples: vec![(String::new(), value)] };
     let mut all = vec![
         family("process_cpu_seconds_total", "counter", "Time of processors", (field(14)? + field(15)?) / TICKS),
-        family("process_resident_memory_bytes", "gauge", "Memory that is in use", resident * 1024.0),
-        family("process_start_time_seconds", "gauge", "When it was started, since the Unix epoch", booted + field(22)? / TICKS),
-        family("process_open_fds", "gauge", "Open files and connections", open),
+        family("process_resident_memory_bytes", "gauge", "Resident memory in bytes", resident * 1024.0),
+        family("process_start_time_seconds", "gauge", "Process start time in Unix seconds", booted + field(22)? / TICKS),
+        family("process_open_fds", "gauge", "Open file descriptors", open),
     ];
-    all.extend(most.map(|most| family("process_max_fds", "gauge", "Files and connections that may be open", most)));
+    all.extend(most.map(|most| family("process_max_fds", "gauge", "Limit on open file descriptors", most)));
     Some(all)
 }
 

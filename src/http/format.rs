@@ -82,6 +82,7 @@ fn csv_options(media_type: &str) -> Result<CsvWriter, Failure> {
 /// The layout of rows in a JSON response.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "lowercase")]
+#[schema(as = Shape)]
 pub(crate) enum Shape {
     #[default]
     Arrays,
@@ -184,7 +185,7 @@ pub(crate) async fn stream(format: Format, outcome: Outcome, session: Session, s
     let task = spawn::task("http rows", async move {
         let _held = (session, slot);
         if let Err(e) = send_rows(format, schema, first, rows, &sender).await {
-            tracing::debug!(error = %e, "a streamed answer ended early");
+            tracing::debug!(error = %e, "streamed response ended early");
             let last = match format {
                 Format::Ndjson => Ok(Bytes::from(format!("{}\n", Failure::from(e).to_json()))),
                 _ => Err(e),

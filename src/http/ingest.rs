@@ -13,9 +13,9 @@ use eddyline_types::{Error, SqlState};
 use serde_json::json;
 
 /// Takes a JSON array of objects, NDJSON, CSV with a header, or an Arrow stream, by `Content-Type`.
-#[utoipa::path(post, path = "/v1/tables/{name}/rows", operation_id = "insertRows", summary = "Insert rows, all or none; answered when they are durable", description = "", params(("Idempotency-Key" = Option<String>, Header, description = "A request that comes again under its key, within a day, is answered and not done again")),
+#[utoipa::path(post, path = "/v1/tables/{name}/rows", operation_id = "insertRows", summary = "Insert rows atomically and wait until they are durable", description = "", params(("Idempotency-Key" = Option<String>, Header, description = "A retry with the same key within 24 hours succeeds without inserting again")),
     request_body(content((Vec<Object> = "application/json"), (String = "application/x-ndjson"), (String = "text/csv"), (String = "application/vnd.apache.arrow.stream"))),
-    responses((status = 200, description = "They are durable", body = Inserted)))]
+    responses((status = 200, description = "The rows are durable", body = Inserted)))]
 pub(crate) async fn post(
     request: HttpRequest,
     path: web::Path<String>,

@@ -74,8 +74,7 @@ fn check(request: &ServiceRequest, hosts: &[String], is_known_site: bool) -> Res
     if let Some(host) = host
         && !is_ours(host, hosts)
     {
-        let error =
-            Error::user(SqlState::INSUFFICIENT_PRIVILEGE, format!("\"{}\" is not known as a name of this server", without_port(host)));
+        let error = Error::user(SqlState::INSUFFICIENT_PRIVILEGE, format!("\"{}\" is not an allowed host name", without_port(host)));
         return Err(error.with_hint("Name it with --http-hosts, or use the server's address."));
     }
     // Somebody may follow a link to the console.
@@ -88,7 +87,7 @@ fn check(request: &ServiceRequest, hosts: &[String], is_known_site: bool) -> Res
         (None, _) => false,
     };
     if (is_of_other_site || has_other_origin) && !is_known_site {
-        return Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, "requests from pages of other sites are not taken"));
+        return Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, "cross-site requests are not allowed"));
     }
     Ok(())
 }

@@ -99,22 +99,22 @@ impl Page {
         let shape = match query::take(&mut pairs, "shape")?.as_deref() {
             None | Some("arrays") => Shape::Arrays,
             Some("objects") => Shape::Objects,
-            Some(other) => return Err(Failure::bad_request(format!("parameter \"shape\" is neither arrays nor objects: \"{other}\""))),
+            Some(other) => return Err(Failure::bad_request(format!("parameter \"shape\" must be arrays or objects: \"{other}\""))),
         };
         let after = query::take(&mut pairs, "after")?;
         let after =
-            after.map(|text| Place::parse(&text).ok_or_else(|| Failure::bad_request("parameter \"after\" is not of an answer's \"next\"")));
+            after.map(|text| Place::parse(&text).ok_or_else(|| Failure::bad_request("parameter \"after\" is not a valid page token")));
         let after = after.transpose()?;
         let asked = query::take(&mut pairs, "order")?;
         if let (Some(asked), Some(place)) = (&asked, &after)
             && *asked != place.order
         {
-            return Err(Failure::bad_request("parameter \"after\" is of a page in another order"));
+            return Err(Failure::bad_request("parameter \"after\" was issued for another order"));
         }
         let asked = asked.or_else(|| after.as_ref().map(|place| place.order.clone())).unwrap_or_default();
         let (order, is_unique) = order(relation, &names(Some(asked.clone())));
         if after.as_ref().is_some_and(|place| place.values.len() != order.len()) {
-            return Err(Failure::bad_request("parameter \"after\" is of another relation"));
+            return Err(Failure::bad_request("parameter \"after\" was issued for another relation"));
         }
         let mut page = Page {
             shape,
@@ -144,7 +144,11 @@ impl Page {
             "is" => match value.as_str() {
                 "null" | "true" | "false" => format!("{quoted} IS {value}"),
                 "not_null" => format!("{quoted} IS NOT NULL"),
-                _ => return Err(Failure::bad_request(format!("parameter \"{name}\" is none of null, not_null, true, false: \"{value}\""))),
+                _ => {
+                    return Err(Failure::bad_request(format!(
+                        "parameter \"{name}\" must be one of null, not_null, true, false: \"{value}\""
+                    )));
+                }
             },
             "in" => {
                 let mut values = vec![];

@@ -34,7 +34,9 @@ pub(crate) fn take(pairs: &mut Vec<(String, String)>, name: &str) -> Result<Opti
 /// Removes and parses an integer parameter.
 pub(crate) fn take_number(pairs: &mut Vec<(String, String)>, name: &str) -> Result<Option<u64>, Failure> {
     take(pairs, name)?
-        .map(|text| text.parse().map_err(|_| Failure::bad_request(format!("parameter \"{name}\" is no whole number: \"{text}\""))))
+        .map(|text| {
+            text.parse().map_err(|_| Failure::bad_request(format!("parameter \"{name}\" must be a non-negative integer: \"{text}\"")))
+        })
         .transpose()
 }
 
@@ -43,7 +45,7 @@ pub(crate) fn take_flag(pairs: &mut Vec<(String, String)>, name: &str) -> Result
     match take(pairs, name)?.as_deref() {
         None | Some("false") => Ok(false),
         Some("true" | "") => Ok(true),
-        Some(text) => Err(Failure::bad_request(format!("parameter \"{name}\" is neither true nor false: \"{text}\""))),
+        Some(text) => Err(Failure::bad_request(format!("parameter \"{name}\" must be true or false: \"{text}\""))),
     }
 }
 
@@ -63,7 +65,7 @@ pub(crate) fn body<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Failure> {
 /// The error for an invalid JSON body.
 pub(crate) fn unreadable(error: &serde_json::Error) -> Failure {
     let state = if error.is_data() { SqlState::INVALID_PARAMETER_VALUE } else { SqlState::INVALID_TEXT };
-    Error::user(state, format!("the request's body is not the JSON that is expected: {error}")).into()
+    Error::user(state, format!("invalid JSON in request body: {error}")).into()
 }
 
 /// `"name"`, quoted for SQL.

@@ -63,6 +63,7 @@ impl Family {
 
 /// A relation as a resource.
 #[derive(Serialize, ToSchema)]
+#[schema(as = Description)]
 pub(crate) struct Description {
     id: u32,
     schema: String,
@@ -131,7 +132,7 @@ fn describe(app: &App, request: &HttpRequest, catalog: &Catalog, relation: &Rela
 }
 
 /// `GET /v1/{family}`
-#[utoipa::path(get, path = "/v1/{views|tables|sources|sinks}", operation_id = "list*s", summary = "Every *", description = "", responses((status = 200, description = "By the name of the path", body = HashMap<String, Vec<Description>>)))]
+#[utoipa::path(get, path = "/v1/{views|tables|sources|sinks}", operation_id = "list*s", summary = "List *s", description = "", responses((status = 200, description = "The relations, keyed by the collection name", body = HashMap<String, Vec<Description>>)))]
 pub(crate) async fn list(request: HttpRequest, path: web::Path<String>, app: web::Data<App>) -> Result<HttpResponse, Failure> {
     let family = Family::parse(&path)?;
     let catalog = app.frontend.default_catalog();
@@ -157,7 +158,7 @@ fn find_in(catalog: &Catalog, family: Family, name: &str) -> Result<std::sync::A
 }
 
 /// `GET /v1/{family}/{name}`
-#[utoipa::path(get, path = "/v1/{views|tables|sources|sinks}/{name}", operation_id = "get*", summary = "Describe a *", description = "", responses((status = 200, description = "What it is and how far", body = Description)))]
+#[utoipa::path(get, path = "/v1/{views|tables|sources|sinks}/{name}", operation_id = "get*", summary = "Describe a *", description = "", responses((status = 200, description = "Definition and status", body = Description)))]
 pub(crate) async fn get(request: HttpRequest, path: web::Path<(String, String)>, app: web::Data<App>) -> Result<HttpResponse, Failure> {
     let catalog = app.frontend.default_catalog();
     let family = Family::parse(&path.0)?;
@@ -169,7 +170,7 @@ pub(crate) async fn get(request: HttpRequest, path: web::Path<(String, String)>,
 }
 
 /// `DELETE /v1/{family}/{name}?cascade=true`
-#[utoipa::path(delete, path = "/v1/{views|tables|sources|sinks}/{name}", operation_id = "drop*", summary = "Drop a *", description = "", params(("cascade" = Option<bool>, Query, description = "With all that reads it")), responses((status = 204, description = "It is gone")))]
+#[utoipa::path(delete, path = "/v1/{views|tables|sources|sinks}/{name}", operation_id = "drop*", summary = "Drop a *", description = "", params(("cascade" = Option<bool>, Query, description = "Also drop dependent objects")), responses((status = 204, description = "Dropped")))]
 pub(crate) async fn delete(request: HttpRequest, path: web::Path<(String, String)>, app: web::Data<App>) -> Result<HttpResponse, Failure> {
     let family = Family::parse(&path.0)?;
     let mut parameters = query::pairs(request.query_string())?;
@@ -295,7 +296,7 @@ impl Creation {
             let pairs = map.iter().map(|(name, value)| {
                 // Option names are dotted words, not identifiers.
                 if name.is_empty() || !name.chars().all(|c| c.is_alphanumeric() || matches!(c, '_' | '.')) {
-                    return Err(Failure::bad_request(format!("\"{name}\" is no name of an option")));
+                    return Err(Failure::bad_request(format!("\"{name}\" is not a valid option name")));
                 }
                 Ok(format!("{name} = {}", literal(&query::scalar_text(value).unwrap_or_default())))
             });
@@ -324,8 +325,8 @@ impl Creation {
 }
 
 /// `POST /v1/{family}`
-#[utoipa::path(post, path = "/v1/{views|tables|sources|sinks}", operation_id = "create*", summary = "Create a *", description = "", params(("Prefer" = Option<String>, Header, description = "`return=minimal`: no body; for views `respond-async`: an answer before all rows are there")),
-    request_body = Creation, responses((status = 201, description = "It is there", body = Description), (status = 202, description = "It is being filled", body = Description)))]
+#[utoipa::path(post, path = "/v1/{views|tables|sources|sinks}", operation_id = "create*", summary = "Create a *", description = "", params(("Prefer" = Option<String>, Header, description = "`return=minimal`: no body; for views `respond-async`: respond before the backfill ends")),
+    request_body = Creation, responses((status = 201, description = "Created", body = Description), (status = 202, description = "Backfill in progress", body = Description)))]
 pub(crate) async fn create(
     request: HttpRequest,
     path: web::Path<String>,
@@ -416,7 +417,7 @@ mod tests {
             (Family::Views, json!({"query": "SELECT 1"}), "name"),
             (Family::Views, json!({"name": "v", "query": "SELECT 1", "columns": []}), "does not have"),
             (Family::Tables, json!({"name": "t", "columns": [{"name": "a", "type": "int); DROP TABLE x"}]}), "does not exist"),
-            (Family::Sources, json!({"name": "s", "with": {"a = 'b') --": 1}}), "no name of an option"),
+            (Family::Sources, json!({"name": "s", "with": {"a = 'b') --": 1}}), "not a valid option name"),
             (Family::Sources, json!({"name": "s", "encode": "json ()"}), "no encoding"),
         ] {
             let error = sql(family, body).unwrap_err();

@@ -38,14 +38,14 @@ pub(crate) fn find(catalog: &Catalog, name: &str) -> Result<Arc<Relation>, Failu
 
 /// `GET /v1/views/{name}/rows?col=value&n[gt]=5&order=-n&columns=a,b&limit=10`; `after` selects the next page.
 #[utoipa::path(get, path = "/v1/{views|tables}/{name}/rows", operation_id = "get*Rows", summary = "Rows of a *; other parameters are filters", description = "", params(
-    ("columns" = Option<String>, Query, description = "Columns that are shown, separated by commas; all without it"),
-    ("order" = Option<String>, Query, description = "Columns that rows are ordered by, separated by commas; -name: the greatest first"),
-    ("limit" = Option<u32>, Query, description = "Rows at most: 1000 without it in JSON, all in other formats"),
-    ("after" = Option<String>, Query, description = "Rows behind the page whose `next` this is"),
-    ("shape" = Option<Shape>, Query, description = "How rows stand in JSON"),
+    ("columns" = Option<String>, Query, description = "Comma-separated columns to return; default: all"),
+    ("order" = Option<String>, Query, description = "Comma-separated sort columns; -name sorts descending"),
+    ("limit" = Option<u32>, Query, description = "Maximum rows; default: 1000 for JSON, unlimited for other formats"),
+    ("after" = Option<String>, Query, description = "The `next` token of the previous page"),
+    ("shape" = Option<Shape>, Query, description = "Layout of rows in JSON"),
     ("filter" = Option<HashMap<String, String>>, Query, description = "column=value, or column[comparison]=value with eq, ne, lt, lte, gt, gte, like, ilike, in (a,b), is (null, not_null, true, false)"),
     ("If-None-Match" = Option<String>, Header, description = "`ETag` of the rows that the client has")
-), responses((status = 200, description = "The rows", content((StatementResult = "application/json"), (String = "application/x-ndjson"), (String = "text/csv"), (String = "application/vnd.apache.arrow.stream"))), (status = 304, description = "The client has them")))]
+), responses((status = 200, description = "The rows", content((StatementResult = "application/json"), (String = "application/x-ndjson"), (String = "text/csv"), (String = "application/vnd.apache.arrow.stream"))), (status = 304, description = "Not modified")))]
 pub(crate) async fn get(request: HttpRequest, path: web::Path<String>, app: web::Data<App>) -> Result<HttpResponse, Failure> {
     let format = Format::of(&request)?;
     let name = RelationName::parse(&path);
@@ -120,7 +120,7 @@ pub(crate) struct LookupRequest {
 }
 
 /// `POST /v1/views/{name}/lookup`: the row of each key in the order asked, `null` for a missing one, all at one epoch.
-#[utoipa::path(post, path = "/v1/{views|tables}/{name}/lookup", operation_id = "find*Rows", summary = "Rows of a * by key, in the order asked, null for a missing one", description = "", request_body = LookupRequest, responses((status = 200, description = "All at one epoch", body = StatementResult)))]
+#[utoipa::path(post, path = "/v1/{views|tables}/{name}/lookup", operation_id = "find*Rows", summary = "Rows of a * by key, in the order asked, null for a missing one", description = "", request_body = LookupRequest, responses((status = 200, description = "The rows, read at one epoch", body = StatementResult)))]
 pub(crate) async fn lookup(
     request: HttpRequest,
     path: web::Path<String>,
@@ -200,7 +200,7 @@ async fn find_all(app: &App, request: &HttpRequest, relation: Arc<Relation>, ask
     let answer = app.work(async move {
         let _slot = slot;
         let found = session.lookup(&relation, &key, &columns).await?;
-        let found = found.ok_or_else(|| Error::internal("a relation is kept by another key than it has"))?;
+        let found = found.ok_or_else(|| Error::internal("storage key does not match the relation's key"))?;
         let rows = JsonRows::new(&found.rows);
         let mut out = format!("{{\"columns\":{},\"rows\":[", json_rows::columns(found.rows.schema_ref())).into_bytes();
         let mut places = found.places.iter().enumerate().peekable();
@@ -363,7 +363,7 @@ pub(crate) async fn objects(app: &App, request: &HttpRequest, sql: String, param
         })
         .await?;
     let mut value: Value =
-        serde_json::from_slice(body.as_ref()).map_err(|e| Error::internal(format!("an answer of ours is no JSON: {e}")))?;
+        serde_json::from_slice(body.as_ref()).map_err(|e| Error::internal(format!("could not parse generated JSON: {e}")))?;
     match value["rows"].take() {
         Value::Array(rows) => Ok(rows),
         _ => Ok(vec![json!({})]),

@@ -38,7 +38,7 @@ pub(crate) async fn statement_with(
     let arrays = bind(session, &prepared, parameters).map_err(of)?;
     let outcome = session.execute(&prepared, &arrays).await.map_err(of)?;
     if outcome.copy_in.is_some() {
-        let error = Error::unsupported("COPY FROM STDIN needs a connection of the Postgres wire");
+        let error = Error::unsupported("COPY FROM STDIN requires a PostgreSQL protocol connection");
         return Err(of(error.with_hint("POST the rows to /v1/tables/<name>/rows.")));
     }
     Ok(outcome)

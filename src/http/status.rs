@@ -13,13 +13,13 @@ use serde_json::{Value, json};
 const DEFAULT_ERRORS: u64 = 100;
 
 /// `GET /healthz`: the liveness probe.
-#[utoipa::path(get, path = "/healthz", operation_id = "isAlive", summary = "The process answers", description = "", responses((status = 200, description = "It does", body = Object)))]
+#[utoipa::path(get, path = "/healthz", operation_id = "isAlive", summary = "Liveness probe", description = "", responses((status = 200, description = "Alive", body = Object)))]
 pub(crate) async fn healthz() -> HttpResponse {
     HttpResponse::Ok().json(json!({ "status": "ok" }))
 }
 
 /// `GET /readyz`: statements can be run, and every job that should run does; if not, 503 and the reason.
-#[utoipa::path(get, path = "/readyz", operation_id = "isReady", summary = "Statements can be run, and all jobs run; 503 with the reason if not", description = "", responses((status = 200, description = "Ready", body = Object), (status = 503, description = "Not ready", body = Object)))]
+#[utoipa::path(get, path = "/readyz", operation_id = "isReady", summary = "Readiness probe: statements are accepted and all jobs are running", description = "", responses((status = 200, description = "Ready", body = Object), (status = 503, description = "Not ready", body = Object)))]
 pub(crate) async fn readyz(request: HttpRequest, app: web::Data<App>) -> HttpResponse {
     let (catalog, frontiers) = (app.frontend.default_catalog(), app.frontend.frontiers());
     let name = |id: eddyline_types::JobId| catalog.relations.get(&id.into()).map_or_else(|| id.to_string(), |r| r.name.clone());
@@ -98,15 +98,15 @@ async fn table(app: &App, request: &HttpRequest, key: &str, sql: &str) -> Result
 }
 
 /// `GET /v1/jobs`
-#[utoipa::path(get, path = "/v1/jobs", operation_id = "listJobs", summary = "What runs", description = "", responses((status = 200, description = "Rows of eddy_catalog.jobs", body = Object)))]
+#[utoipa::path(get, path = "/v1/jobs", operation_id = "listJobs", summary = "List jobs", description = "", responses((status = 200, description = "Rows of eddy_catalog.jobs", body = Object)))]
 pub(crate) async fn jobs(request: HttpRequest, app: web::Data<App>) -> Result<HttpResponse, Failure> {
     table(&app, &request, "jobs", "SELECT * FROM eddy_catalog.jobs ORDER BY id").await
 }
 
 /// `GET /v1/jobs/{id}`
-#[utoipa::path(get, path = "/v1/jobs/{id}", operation_id = "getJob", summary = "One job", description = "", responses((status = 200, description = "A row of eddy_catalog.jobs", body = Object)))]
+#[utoipa::path(get, path = "/v1/jobs/{id}", operation_id = "getJob", summary = "Get a job", description = "", responses((status = 200, description = "A row of eddy_catalog.jobs", body = Object)))]
 pub(crate) async fn job(request: HttpRequest, path: web::Path<String>, app: web::Data<App>) -> Result<HttpResponse, Failure> {
-    let id: i32 = path.parse().map_err(|_| Failure::bad_request(format!("\"{path}\" is no number of a job")))?;
+    let id: i32 = path.parse().map_err(|_| Failure::bad_request(format!("\"{path}\" is not a valid job ID")))?;
     let mut rows = objects(&app, &request, format!("SELECT * FROM eddy_catalog.jobs WHERE id = {id}"), vec![]).await?;
     match rows.pop() {
         Some(job) => Ok(HttpResponse::Ok().json(job)),
@@ -115,7 +115,7 @@ pub(crate) async fn job(request: HttpRequest, path: web::Path<String>, app: web:
 }
 
 /// `GET /v1/freshness`
-#[utoipa::path(get, path = "/v1/freshness", operation_id = "getFreshness", summary = "How far every job is", description = "", responses((status = 200, description = "Rows of eddy_catalog.freshness", body = Object)))]
+#[utoipa::path(get, path = "/v1/freshness", operation_id = "getFreshness", summary = "Get the freshness of each job", description = "", responses((status = 200, description = "Rows of eddy_catalog.freshness", body = Object)))]
 pub(crate) async fn freshness(request: HttpRequest, app: web::Data<App>) -> Result<HttpResponse, Failure> {
     table(&app, &request, "freshness", "SELECT * FROM eddy_catalog.freshness ORDER BY job").await
 }
@@ -127,7 +127,7 @@ pub(crate) async fn cluster(request: HttpRequest, app: web::Data<App>) -> Result
 }
 
 /// `GET /v1/errors?job=..&limit=..`, the newest first.
-#[utoipa::path(get, path = "/v1/errors", operation_id = "listErrors", summary = "Rows that could not be read or computed, the newest first", description = "", params(("job" = Option<String>, Query, description = "Number or name of what they belong to"), ("limit" = Option<u32>, Query, description = "Rows at most; 100 without it")), responses((status = 200, description = "Rows of eddy_catalog.errors", body = Object)))]
+#[utoipa::path(get, path = "/v1/errors", operation_id = "listErrors", summary = "Rows that could not be read or computed, the newest first", description = "", params(("job" = Option<String>, Query, description = "Job ID or relation name"), ("limit" = Option<u32>, Query, description = "Maximum rows; default: 100")), responses((status = 200, description = "Rows of eddy_catalog.errors", body = Object)))]
 pub(crate) async fn errors(request: HttpRequest, app: web::Data<App>) -> Result<HttpResponse, Failure> {
     let mut parameters = query::pairs(request.query_string())?;
     let limit = query::take_number(&mut parameters, "limit")?.unwrap_or(DEFAULT_ERRORS);
@@ -142,7 +142,7 @@ pub(crate) async fn errors(request: HttpRequest, app: web::Data<App>) -> Result<
 }
 
 /// `GET /v1/graph`: relations and what they read, jobs and their fragments.
-#[utoipa::path(get, path = "/v1/graph", operation_id = "getGraph", summary = "Relations and what they read; fragments and edges of jobs", description = "", responses((status = 200, description = "The graph", body = Object)))]
+#[utoipa::path(get, path = "/v1/graph", operation_id = "getGraph", summary = "Get the dependency graph and each job's fragments", description = "", responses((status = 200, description = "The graph", body = Object)))]
 pub(crate) async fn graph(app: web::Data<App>) -> HttpResponse {
     let catalog = app.frontend.default_catalog();
     let relations: Vec<Value> = catalog

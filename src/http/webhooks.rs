@@ -9,7 +9,7 @@ use actix_web::{HttpRequest, HttpResponse, web};
 use eddyline_types::{Error, SqlState};
 use serde_json::json;
 
-#[utoipa::path(post, path = "/v1/webhooks/{table}", operation_id = "takeWebhook", summary = "Take a webhook: a JSON object or an array of them, signed as the table says; answered when it is durable", description = "", request_body = Value, responses((status = 200, description = "It is durable", body = Inserted)))]
+#[utoipa::path(post, path = "/v1/webhooks/{table}", operation_id = "takeWebhook", summary = "Durably insert a webhook payload: a JSON object or array, signed as the table requires", description = "", request_body = Value, responses((status = 200, description = "The rows are durable", body = Inserted)))]
 pub(crate) async fn post(
     request: HttpRequest,
     path: web::Path<String>,
@@ -23,7 +23,7 @@ pub(crate) async fn post(
     })?;
     if spec.options.get("paused").is_some_and(|value| value == "true") {
         let error = Error::unavailable(format!("\"{}\" is paused", relation.name));
-        return Err(error.with_hint("ALTER TABLE ... RESUME lets it go on.").into());
+        return Err(error.with_hint("Resume it with ALTER TABLE ... RESUME.").into());
     }
     let spec = app.frontend.authorizer(&app.frontend.catalog()).connector(&relation, spec)?.spec;
     let body = app.body(&request, payload).await?;

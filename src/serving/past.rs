@@ -55,8 +55,8 @@ pub(crate) fn forgotten(relation: &str, epoch: Epoch, first: Option<Epoch>) -> E
     // PostgreSQL's "snapshot too old".
     let error = Error::user(SqlState("72000"), format!("\"{relation}\" can no longer be read as of {}", time(epoch)));
     match first {
-        Some(first) => error.with_detail(format!("Its past is kept from {} (epoch {first}) on.", time(first))),
-        None => error.with_detail("Its past is not kept."),
+        Some(first) => error.with_detail(format!("History is retained since {} (epoch {first}).", time(first))),
+        None => error.with_detail("No history is retained."),
     }
     .with_hint("The server's setting time_travel_retention says how long superseded rows are kept.")
 }

@@ -190,7 +190,7 @@ impl ReadPoint {
             Error::new(
                 eddyline_types::ErrorKind::Conflict,
                 eddyline_types::SqlState::UNDEFINED_TABLE,
-                "a relation of the statement was dropped meanwhile",
+                "a relation of the statement was dropped concurrently",
             )
         })?;
         let table = relation.table.ok_or_else(|| {

@@ -239,7 +239,7 @@ impl Computing {
         match self.0.take() {
             Some(task) => match task.await {
                 Err(e) if e.is_panic() => std::panic::resume_unwind(e.into_panic()),
-                Err(e) => Err(Error::internal(format!("a query was given up: {e}"))),
+                Err(e) => Err(Error::internal(format!("query task failed: {e}"))),
                 Ok(()) => Ok(()),
             },
             None => Ok(()),
@@ -357,7 +357,7 @@ pub fn resolve(plan: LogicalPlan, point: &ReadPoint) -> Result<LogicalPlan> {
             return Err(into_datafusion(Error::new(
                 eddyline_types::ErrorKind::Conflict,
                 SqlState::SERIALIZATION_FAILURE,
-                "a relation of the statement was changed meanwhile",
+                "a relation of the statement was altered concurrently",
             )));
         }
         let indexes = point.indexes(source.relation).filter(|_| source.as_of.is_none() && !source.skips_locked);

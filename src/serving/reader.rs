@@ -151,7 +151,7 @@ impl RelationReader {
         let untouched = stored.map(move |batch| {
             let batch = batch?;
             let (keys, rows) = batch.columns().split_last().ok_or_else(|| Error::internal("a scan gave no keys"))?;
-            let keys = keys.as_any().downcast_ref::<BinaryArray>().ok_or_else(|| Error::internal("a scan gave keys that are no bytes"))?;
+            let keys = keys.as_any().downcast_ref::<BinaryArray>().ok_or_else(|| Error::internal("scan returned non-binary keys"))?;
             let kept = changes.untouched(keys);
             let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
             let rows = RecordBatch::try_new_with_options(schema.clone(), rows.to_vec(), &options)?;
@@ -260,7 +260,7 @@ impl Shape {
             return Ok(None);
         }
         if weights.values().iter().any(|w| *w < 0) {
-            return Err(Error::corruption("a multiset has a row that occurs less than zero times"));
+            return Err(Error::corruption("a multiset has a negative multiplicity"));
         }
         Ok(Some(weights))
     }

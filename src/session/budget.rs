@@ -150,7 +150,7 @@ impl Charge {
     fn refused(&self, bytes: usize) -> Error {
         let total = &self.account.0.budget.0;
         let mib = |bytes: usize| bytes.div_ceil(1 << 20);
-        let message = format!("there is no memory for {} MiB more of a client", mib(bytes.saturating_sub(self.bytes)));
+        let message = format!("out of memory: could not reserve {} MiB more for this client", mib(bytes.saturating_sub(self.bytes)));
         let (own, all) = (self.account.0.held.load(Ordering::Relaxed), total.held.load(Ordering::Relaxed));
         Error::new(ErrorKind::Unavailable, SqlState::OUT_OF_MEMORY, message)
             .with_detail(format!("It holds {} MiB, all clients {} of {} MiB.", mib(own), mib(all), mib(total.limit)))

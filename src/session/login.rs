@@ -117,7 +117,7 @@ impl Frontend {
             return Ok(ROOT.to_owned());
         }
         let (user, password) = match credentials {
-            None => return Err(Error::user(SqlState("28000"), "a user and a password are needed, or a token")),
+            None => return Err(Error::user(SqlState("28000"), "authentication required: send a user name and password, or a token")),
             Some(Credentials::Password(user, password)) => (user, password),
             Some(Credentials::Token(token)) => {
                 if let Some(user) = tokens::user_of(&catalog, &token) {
@@ -125,7 +125,7 @@ impl Frontend {
                 }
                 let _turn = self.login_turn(peer).await;
                 self.refuse_login("", peer, Protocol::Http).await;
-                return Err(Error::user(SqlState("28000"), "there is no such token, or it has expired"));
+                return Err(Error::user(SqlState("28000"), "invalid or expired token"));
             }
         };
         let (logins, verifier) = (self.logins(), self.verifier(&catalog, &user));

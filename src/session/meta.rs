@@ -21,7 +21,7 @@ const CASCADE_ATTEMPTS: usize = 10;
 /// Meta's handle with the deadline of its waits.
 pub struct MetaCoordinator {
     meta: Meta,
-    /// Sessions give up earlier by themselves; this bounds what is left behind then.
+    /// Sessions time out earlier; this bounds the waits that they abandon.
     wait: Duration,
 }
 
@@ -84,7 +84,7 @@ impl Coordinator for MetaCoordinator {
         Err(Error::new(
             ErrorKind::Conflict,
             SqlState::DEPENDENT_OBJECTS,
-            "relations that depend on what is to be dropped are created all the time",
+            "could not drop relation due to concurrent creation of dependents",
         ))
     }
 
@@ -112,7 +112,7 @@ impl Coordinator for MetaCoordinator {
         let mut frontiers = self.meta.watch_frontiers();
         loop {
             match frontiers.borrow_and_update().jobs.get(&job) {
-                None => return Err(Error::user(SqlState::UNDEFINED_TABLE, "the table was dropped meanwhile")),
+                None => return Err(Error::user(SqlState::UNDEFINED_TABLE, "the table was dropped concurrently")),
                 // It may have been committed before the rollback.
                 Some(frontier) if frontier.generation != generation => break,
                 Some(frontier) if frontier.collected >= epoch => return Ok(()),

@@ -33,7 +33,7 @@ pub(crate) struct Blocks {
 
 fn find(catalog: &Catalog, id: ObjectId) -> Result<(&Arc<Relation>, &Sequence)> {
     let found = catalog.relations.get(&id).and_then(|r| Some((r, r.sequence.as_ref()?)));
-    found.ok_or_else(|| Error::user(SqlState::UNDEFINED_TABLE, "the sequence was dropped meanwhile"))
+    found.ok_or_else(|| Error::user(SqlState::UNDEFINED_TABLE, "the sequence was dropped concurrently"))
 }
 
 fn used_up(relation: &Relation, sequence: &Sequence) -> Error {
@@ -77,7 +77,7 @@ impl Blocks {
                 answer => return answer.map(|()| (done, from.increment)),
             }
         }
-        Err(Error::new(ErrorKind::Conflict, SqlState::SERIALIZATION_FAILURE, "the sequence is changed all the time"))
+        Err(Error::new(ErrorKind::Conflict, SqlState::SERIALIZATION_FAILURE, "could not advance sequence due to concurrent updates"))
     }
 }
 

@@ -157,7 +157,7 @@ impl Exchange {
         let bound_to = match (binding, self.is_bound, &self.end_point) {
             ("n", false, _) | ("y", false, None) => &[][..],
             // A downgrade: the client supports channel binding but did not see our offer.
-            ("y", false, Some(_)) => return Err(malformed("The client did not hear that its login can be bound to the channel.")),
+            ("y", false, Some(_)) => return Err(malformed("The client supports channel binding but did not receive the server's offer.")),
             (END_POINT, true, Some(end_point)) => end_point,
             _ => return Err(malformed("The channel binding is not the one that was chosen.")),
         };

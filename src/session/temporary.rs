@@ -47,7 +47,7 @@ impl Frontend {
         spawn::task("drop of temporary tables", async move {
             for schema in schemas {
                 if let Err(error) = drop_schema(coordinator.as_ref(), &schema).await {
-                    tracing::warn!(%error, schema, "temporary tables stay until the next start");
+                    tracing::warn!(%error, schema, "could not drop temporary tables; retrying at the next start");
                 }
             }
         });

@@ -75,10 +75,10 @@ impl ServerTls {
                 // If only one of the two files was replaced yet, the next check retries.
                 match identity(&self.files) {
                     Ok(identity) => {
-                        tracing::info!(certificate = %self.files.certificate.display(), "clients see another certificate from now on");
+                        tracing::info!(certificate = %self.files.certificate.display(), "reloaded TLS certificate");
                         (current.identity, current.changed) = (Arc::new(identity), changed);
                     }
-                    Err(error) => tracing::warn!(%error, "clients go on to see the old certificate"),
+                    Err(error) => tracing::warn!(%error, "could not reload TLS certificate; keeping the old one"),
                 }
             }
         }

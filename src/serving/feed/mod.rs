@@ -256,5 +256,5 @@ fn forgotten(reader: &RelationReader, after: Epoch) -> Error {
     let error = Error::new(ErrorKind::User, SqlState("72000"), message);
     first
         .map_or(error.clone(), |first| error.with_detail(format!("They are kept after epoch {first}.")))
-        .with_hint("Begin with the rows that are there. CREATE SUBSCRIPTION keeps changes for as long as you want.")
+        .with_hint("Start from a snapshot. Use CREATE SUBSCRIPTION to retain changes longer.")
 }

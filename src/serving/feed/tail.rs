@@ -71,8 +71,8 @@ impl Tail {
         let begin = async {
             self.keeper.keep(self.relation).await?;
             let reader = clock::timeout(BEGIN, self.with_past()).await.unwrap_or_else(|| {
-                let message = "the relation has committed nothing for a while, so its changes cannot be followed";
-                Err(Error::unavailable(message).with_hint("eddy_catalog.jobs tells whether it runs."))
+                let message = "could not start change feed: timed out waiting for the relation to commit";
+                Err(Error::unavailable(message).with_hint("Check its status in eddy_catalog.jobs."))
             })?;
             {
                 let mut recent = self.recent.lock();
@@ -192,7 +192,7 @@ async fn run(tail: Weak<Tail>, store: Store) {
             if kept.elapsed() >= KEEP {
                 match tail.keeper.keep(tail.relation).await {
                     Ok(()) => kept = clock::now(),
-                    Err(error) => tracing::warn!(relation = %tail.relation, %error, "changes may be forgotten while they are followed"),
+                    Err(error) => tracing::warn!(relation = %tail.relation, %error, "could not extend change feed retention"),
                 }
             }
             match tail.look().await {

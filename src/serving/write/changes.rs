@@ -281,7 +281,7 @@ impl TableChanges {
             // A new row replaces the one with its key.
             return Ok(DmlChanges::new(weighted(&rows, 1)?, changes));
         };
-        let ids = rows.column(row_id).as_any().downcast_ref::<Int64Array>().ok_or_else(|| Error::internal("row ids are no integers"))?;
+        let ids = rows.column(row_id).as_any().downcast_ref::<Int64Array>().ok_or_else(|| Error::internal("row IDs are not integers"))?;
         let (new, old): (Vec<u32>, Vec<u32>) = (0..rows.num_rows() as u32).partition(|i| ids.value(*i as usize) < 0);
         let without_id: Vec<usize> = all.into_iter().filter(|c| *c != row_id).collect();
         let new = arrow::compute::take_record_batch(&rows.project(&without_id)?, &UInt32Array::from(new))?;

@@ -158,7 +158,7 @@ pub async fn compute(serving: &Serving, point: &ReadPoint, request: DmlRequest<'
 }
 
 fn given_up(error: impl std::fmt::Display) -> Error {
-    Error::internal(format!("the rows of a statement were given up: {error}"))
+    Error::internal(format!("DML task failed: {error}"))
 }
 
 /// The table keys of the changed rows; `None` if there are too many to lock individually. New rows without a key are omitted.
@@ -325,7 +325,7 @@ fn loose_schema(relation: &Relation, columns: &[usize]) -> arrow::datatypes::Sch
 
 /// The error for a table whose columns changed during the statement.
 pub fn altered(relation: &Relation) -> Error {
-    Error::new(ErrorKind::Conflict, SqlState::SERIALIZATION_FAILURE, format!("table \"{}\" was altered at the same time", relation.name))
+    Error::new(ErrorKind::Conflict, SqlState::SERIALIZATION_FAILURE, format!("table \"{}\" was altered concurrently", relation.name))
         .with_hint("Run the statement again.")
 }
 

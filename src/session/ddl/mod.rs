@@ -145,7 +145,7 @@ impl<'a> DdlRun<'a> {
     /// A relation of a step, as the transaction sees it now.
     fn relation(&self, id: ObjectId) -> Result<Arc<Relation>> {
         let found = self.session.catalog().relations.get(&if id == NEW_RELATION { self.new_table } else { id }).cloned();
-        found.ok_or_else(|| Error::user(SqlState::UNDEFINED_TABLE, "the relation was dropped meanwhile"))
+        found.ok_or_else(|| Error::user(SqlState::UNDEFINED_TABLE, "the relation was dropped concurrently"))
     }
 
     async fn change(&mut self, mut change: CatalogChange) -> Result<()> {
@@ -155,7 +155,9 @@ impl<'a> DdlRun<'a> {
                 let old = found.spec.clone().unwrap_or_default();
                 if let Some(name) = eddyline_connect::fixed_option(&old, options) {
                     let message = format!("option \"{name}\" of {} \"{}\" cannot be changed", found.kind.name(), found.name);
-                    return Err(Error::unsupported(message).with_hint("It says what is read or written: create another one."));
+                    return Err(
+                        Error::unsupported(message).with_hint("This option identifies the external data. Create a new relation instead.")
+                    );
                 }
                 let spec = Some(ConnectorSpec { options: options.clone(), ..old.clone() });
                 let altered = Relation { spec, definition: definition.clone(), ..Relation::clone(&found) };

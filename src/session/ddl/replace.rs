@@ -125,6 +125,6 @@ fn cannot_follow(reader: &Relation, error: &Error) -> Error {
             .with_hint("Grant the privilege to that owner, or drop the dependent.");
     }
     let message =
-        format!("{} {} reads the relation, and does not fit to the new one: {}", reader.kind.name(), reader.name, error.message());
+        format!("{} {} reads the relation, and is incompatible with its replacement: {}", reader.kind.name(), reader.name, error.message());
     Error::user(SqlState::DEPENDENT_OBJECTS, message).with_hint("Drop it first, or keep the columns that it reads.")
 }

@@ -39,7 +39,7 @@ fn spec_of(relation: &Relation) -> ConnectorSpec {
 
 fn source_of(catalog: &Catalog, table: &Relation) -> Result<Arc<Relation>> {
     let source = table.captured_from().and_then(|id| catalog.relations.get(&id));
-    source.cloned().ok_or_else(|| Error::user(SqlState::UNDEFINED_TABLE, "the source was dropped meanwhile"))
+    source.cloned().ok_or_else(|| Error::user(SqlState::UNDEFINED_TABLE, "the source was dropped concurrently"))
 }
 
 /// A source's connector with resolved secrets, and the redactor for its errors.

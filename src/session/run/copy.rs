@@ -53,7 +53,7 @@ pub(crate) async fn new_rows(session: &Session, copy: &CopyIn, rows: RecordBatch
         .relations
         .get(&copy.relation)
         .cloned()
-        .ok_or_else(|| Error::user(SqlState::UNDEFINED_TABLE, "the table was dropped meanwhile"))?;
+        .ok_or_else(|| Error::user(SqlState::UNDEFINED_TABLE, "the table was dropped concurrently"))?;
     if rows.num_columns() != copy.columns.len() {
         return Err(Error::user(SqlState::BAD_COPY_FORMAT, format!("{} columns were sent for {}", rows.num_columns(), copy.columns.len())));
     }
@@ -100,7 +100,7 @@ pub(crate) async fn replay(session: &mut Session, errors: &SelectQuery, spec: &R
     let mut notices = Vec::new();
     if let Some(first) = refused.first() {
         notices.push(Notice::notice(format!(
-            "{} of {} messages are no rows still, the first for this: {first}",
+            "{} of {} messages still cannot be decoded; first error: {first}",
             refused.len(),
             messages.len()
         )));

@@ -119,12 +119,8 @@ impl Cursor {
                     let batch = batch?;
                     self.bytes += slice_bytes(&batch);
                     if self.options.scroll && self.bytes > MAX_SCROLL_BYTES {
-                        return Err(Error::new(
-                            ErrorKind::User,
-                            SqlState::OUT_OF_MEMORY,
-                            "the cursor has passed too many rows to go back to",
-                        )
-                        .with_hint("Declare it without SCROLL."));
+                        return Err(Error::new(ErrorKind::User, SqlState::OUT_OF_MEMORY, "scrollable cursor exceeds its buffer limit")
+                            .with_hint("Declare it without SCROLL."));
                     }
                     self.held.resize(self.held.bytes() + slice_bytes(&batch))?;
                     self.read += batch.num_rows();

@@ -29,17 +29,17 @@ pub(crate) async fn in_background(session: &Session, create: &CreateRelation, ca
     let mut task = spawn::task("CREATE in the background", async move {
         let created = create::create_on_nodes(&*coordinator, random::next_u64(), &new, &Cancel::default()).await;
         if let Err(error) = &created {
-            tracing::warn!(name = new.relation.name, %error, "what was to be created in the background is not there");
+            tracing::warn!(name = new.relation.name, %error, "background CREATE failed");
         }
         created
     });
     loop {
         if let Some(ended) = clock::timeout(LOOK, &mut task).await {
-            return ended.map_err(|e| Error::internal(format!("CREATE ended with a bug: {e}")))?.map(|_| notices);
+            return ended.map_err(|e| Error::internal(format!("CREATE task failed: {e}")))?.map(|_| notices);
         }
         cancel.check()?;
         if let Some(found) = session.catalog().find_any(&relation.schema_name, &relation.name) {
-            let text = format!("job {} goes on in the background; SHOW JOBS tells whether it still does, and WAIT waits for it", found.id);
+            let text = format!("job {} continues in the background; use SHOW JOBS to monitor it or WAIT to wait for it", found.id);
             notices.push(Notice::notice(text));
             return Ok(notices);
         }
@@ -93,7 +93,7 @@ pub(crate) async fn cancel(session: &Session, jobs: &[ObjectId], cancel: &Cancel
     let catalog = session.catalog();
     if let Some(other) = jobs.iter().find(|job| !is_being_created(&catalog, **job)) {
         let error = Error::user(SqlState::UNDEFINED_OBJECT, format!("job {other} is not being created"));
-        return Err(error.with_hint("SHOW JOBS lists those that are. What is there is dropped with DROP."));
+        return Err(error.with_hint("SHOW JOBS lists jobs that can be cancelled. Use DROP for an existing relation."));
     }
     for job in jobs {
         session.frontend.coordinator().cancel_create(u64::from(job.0)).await?;
@@ -106,6 +106,8 @@ pub(crate) async fn cancel(session: &Session, jobs: &[ObjectId], cancel: &Cancel
         }
         Ok(())
     };
-    clock::timeout(LEAVE, gone).await.unwrap_or_else(|| Err(Error::unavailable("the job was all but done, or does not end")))?;
+    clock::timeout(LEAVE, gone)
+        .await
+        .unwrap_or_else(|| Err(Error::unavailable("could not cancel job: it was about to complete or did not stop in time")))?;
     Ok(Outcome::done(Tag::Plain("CANCEL JOBS".into())))
 }

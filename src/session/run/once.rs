@@ -67,7 +67,7 @@ pub(crate) async fn insert(
     cancel: &Cancel,
 ) -> Result<Done> {
     if request.key.is_empty() || request.key.chars().count() > MAX_KEY {
-        return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("a key of a request has 1 to {MAX_KEY} characters")));
+        return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("idempotency key must have 1 to {MAX_KEY} characters")));
     }
     // Check the privilege before creating the key table.
     if !session.frontend.catalog().may(session.user(), Right::Insert, &Object::Relation(relation.id)) {
@@ -91,7 +91,7 @@ pub(crate) async fn insert(
     if !found.is_empty() {
         if before.column(0).as_string::<i32>().value(0) != body {
             let message = format!("the key \"{}\" was used for another request", request.key);
-            return Err(Error::user(SqlState::UNIQUE_VIOLATION, message).with_hint("Take a new key for each request."));
+            return Err(Error::user(SqlState::UNIQUE_VIOLATION, message).with_hint("Use a new key for each request."));
         }
         let rows = before.column(1).as_primitive::<Int64Type>().value(0).cast_unsigned();
         // The earlier insert may be visible but not yet durable.
@@ -142,7 +142,7 @@ pub(crate) async fn own_table(frontend: &Frontend, name: &str) -> Result<Arc<Rel
         }
         clock::sleep(LOOK).await;
     }
-    Err(Error::unavailable("the table of requests is not there yet").with_hint("Send the request again."))
+    Err(Error::unavailable("idempotency key table is not ready").with_hint("Send the request again."))
 }
 
 /// An internal session with synchronous commit.
@@ -178,7 +178,7 @@ fn sweep(frontend: &Frontend, keys: &Relation) {
     spawn::task("old keys of requests", async move {
         let sql = format!("DELETE FROM {SCHEMA}.{name} WHERE at < extract(epoch FROM now() - INTERVAL '{KEPT}') * 1000");
         if let Err(error) = as_root(&frontend, &sql).await {
-            tracing::warn!(%error, table = name, "old keys of requests stay for another hour");
+            tracing::warn!(%error, table = name, "could not delete expired idempotency keys; retrying in an hour");
         }
     });
 }
@@ -197,7 +197,7 @@ pub(crate) fn forget_dropped(frontend: &Frontend) {
     let coordinator = frontend.coordinator().clone();
     spawn::task("keys of dropped tables", async move {
         if let Err(error) = coordinator.drop_relations(left, true).await {
-            tracing::warn!(%error, "keys of requests for dropped tables stay until the next DROP");
+            tracing::warn!(%error, "could not drop unused idempotency key tables; retrying at the next DROP");
         }
     });
 }

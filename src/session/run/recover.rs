@@ -47,10 +47,10 @@ async fn build_anew(session: &mut Session, relations: Vec<ObjectId>, cancel: &Ca
         let (kind, name) = (other.kind.name(), &other.name);
         let (message, hint) = match other.kind {
             RelationKind::Sink => {
-                (format!("sink \"{name}\" cannot go on: what it reads has gone on without it"), "Drop the sink and create it again.")
+                (format!("sink \"{name}\" cannot resume because it has missed input"), "Drop the sink and create it again.")
             }
             RelationKind::Function => {
-                let message = format!("{} \"{}\" cannot be built anew: {kind} \"{name}\" reads it", first.kind.name(), first.name);
+                let message = format!("{} \"{}\" cannot be rebuilt: {kind} \"{name}\" reads it", first.kind.name(), first.name);
                 (message, "Drop the function and create it again.")
             }
             _ => (format!("{kind} \"{name}\" does not run yet, or has failed again"), "See eddy_catalog.jobs for the reason."),
@@ -58,5 +58,5 @@ async fn build_anew(session: &mut Session, relations: Vec<ObjectId>, cancel: &Ca
         return Err(Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, message).with_hint(hint));
     }
     let what = format!("{} \"{}\"", first.kind.name(), first.name);
-    replace::rebuild(session, relations, cancel).await.map(drop).map_err(|error| error.context(format_args!("{what} cannot be built anew")))
+    replace::rebuild(session, relations, cancel).await.map(drop).map_err(|error| error.context(format_args!("{what} cannot be rebuilt")))
 }

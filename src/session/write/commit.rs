@@ -112,7 +112,7 @@ async fn commit(
     let watermark = transaction.watermark;
     let (mut rows, locks) = transaction.into_writes();
     if rows.tables().any(|table| !draft.relations.contains_key(&table) || draft.staged.contains_key(&table)) {
-        return Err(Error::user(SqlState::UNDEFINED_TABLE, "the table was dropped meanwhile"));
+        return Err(Error::user(SqlState::UNDEFINED_TABLE, "the table was dropped concurrently"));
     }
     rows.fit(draft)?;
     let (unseen, mut rows): (TableChanges, TableChanges) = rows.into_dml()?.into_iter().partition(|(table, _)| created.contains(table));
