@@ -1,9 +1,10 @@
-//! Backfill: a new job's reader of an existing table, by the cursor rule.
+//! Backfill: feeds a new job the existing rows of a table while the table keeps changing.
 //!
-//! The upstream's rows are read in table-key order, page by page, each page from the snapshot at the last barrier. `position` is the key of the
-//! last row read. Changes that arrive during an epoch are held back until its barrier; then those with a key at or below the position go on (their
-//! rows were emitted from a snapshot that did not have them), and those above are dropped (a later page, read at this barrier's epoch
-//! or after, has them). When the end is reached everything goes on. So at every barrier the output is the integral of the upstream restricted to keys at or below the position.
+//! The upstream is read in key order, each page from the snapshot at the last barrier. `position` is the last key read.
+//! An epoch's changes are buffered until its barrier. Those at or below the position are forwarded, because the emitted pages predate
+//! them. Those above it are dropped, because a later page includes them. After the last page all changes are forwarded.
+//!
+//! Invariant: at every barrier, the output sums to the upstream's rows with keys at or below the position.
 //!
 //! The first page is read inside the first barrier: the upstream's rows of that epoch are readable by then, so small tables are complete at once.
 //! Later pages are background work between messages, one a step.
@@ -21,24 +22,24 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// What the task is to do next, besides taking input.
+/// The state of the snapshot scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     /// The progress table is to be loaded.
     Start,
-    /// Asked for it.
+    /// The progress table was requested.
     Loading,
     /// Waits for the first barrier.
     Waiting,
     /// Reads pages.
     Reading,
-    /// Asked for a page.
+    /// A page was requested.
     Asked,
     /// All rows were read.
     Finished,
 }
 
-/// See the module's documentation.
+/// Merges a paged snapshot of an upstream table with its change stream.
 pub struct Backfill {
     upstream: StateTable,
     /// The upstream keeps multiplicities in a last column that chunks do not have.
@@ -63,7 +64,7 @@ pub struct Backfill {
     save_due: bool,
 }
 
-/// What a backfill is made of.
+/// The parameters of a backfill.
 pub struct BackfillSpec {
     /// The table that is read.
     pub upstream: TableDesc,
@@ -118,7 +119,7 @@ impl Backfill {
         Ok(())
     }
 
-    /// Lets held changes at or below the position go on and drops the others.
+    /// Forwards buffered changes at or below the position and drops the others.
     fn release(&mut self) -> Result<()> {
         for chunk in std::mem::take(&mut self.held) {
             if self.phase == Phase::Finished {
@@ -162,7 +163,7 @@ impl Backfill {
         let positions = rows.rows.column(1).as_binary::<i32>();
         let done = rows.rows.column(2).as_boolean();
         for row in 0..rows.rows.num_rows() {
-            // Where a finished shard had ended does not matter, and differs once shards are merged.
+            // Ignore the position of finished vnodes: it differs between them after shards are merged.
             let position = (positions.is_valid(row) && !done.value(row)).then(|| positions.value(row).to_vec());
             let phase = if done.value(row) { Phase::Finished } else { Phase::Waiting };
             if self.phase == Phase::Loading {
@@ -226,13 +227,13 @@ impl Operator for Backfill {
                 Ok(Step::Need(vec![request]))
             }
             Phase::Reading | Phase::Loading | Phase::Waiting | Phase::Asked | Phase::Finished => {
-                // `step` without a message before it is background work: the next one reads.
+                // A `step` without a preceding message is background work, so the next one may read.
                 self.may_read = true;
                 if std::mem::take(&mut self.save_due) {
                     self.save(cx)?;
                 }
                 if self.phase != Phase::Finished {
-                    // Rows are read in key order, so any time may still come.
+                    // Rows are read in key order, so any event time may still arrive.
                     let holder = WatermarkHolder { relation: self.upstream.desc.job.into(), split: "backfill".into() };
                     cx.watermarks.iter_mut().for_each(|watermark| watermark.withhold(&holder));
                 }
@@ -246,7 +247,7 @@ impl Operator for Backfill {
     }
 
     fn barrier(&mut self, barrier: &Barrier, _cx: &mut OpContext) -> Result<()> {
-        // Pages are read between barriers, but for the first barrier of a new job.
+        // Pages are read between barriers, except at the first barrier of a new job.
         self.may_read = false;
         if self.phase == Phase::Waiting {
             self.phase = Phase::Reading;

@@ -1,7 +1,8 @@
-//! The head of a captured table's job: turns the source's packets into actions on the table.
+//! The head of a CDC table's job: turns the source's packets into actions on the table.
 //!
-//! Marks serve two purposes. While a table is copied again they say which keys the new snapshot has, so that a sweep can delete the others. For a
-//! table without a key they count equal rows, which numbers them. A count is negative while the log has deleted a row that the snapshot has yet to give.
+//! Marks serve two purposes. During a resnapshot they record the keys of the new snapshot, so that a sweep can delete the others.
+//! In a table without a key they count duplicate rows, which numbers them. A count is negative if the log deletes a row before the
+//! snapshot delivers it.
 
 use crate::state::write::{StateTable, sorted};
 use crate::{OpContext, Operator, StateRequest, StateRows, Step};
@@ -18,7 +19,7 @@ use hashbrown::HashMap;
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_128;
 
-/// Packets are decoded until there are so many rows.
+/// Target number of rows per decoded chunk.
 const CHUNK_ROWS: usize = 4096;
 /// Rows of the table that a sweep looks at in one step.
 const SWEEP_ROWS: usize = 1 << 14;
@@ -40,7 +41,7 @@ impl Mark {
 /// Rows that wait for their marks.
 struct Waiting {
     rows: RecordBatch,
-    /// `None`: they are a page of the table.
+    /// `None`: the rows are a page of a sweep.
     actions: Option<Vec<i64>>,
     digests: Vec<Digest>,
     generation: u64,
@@ -52,26 +53,26 @@ struct Sweep {
     after: Option<Vec<u8>>,
 }
 
-/// See the module's documentation.
+/// Decodes CDC packets for one table and removes stale rows after a resnapshot.
 pub struct Capture {
     decoder: ChangeDecoder,
     table: StateTable,
     marks: StateTable,
-    /// Gives the bytes that digests are taken of.
+    /// Encodes the bytes that are hashed into a row's digest.
     identity: StateTable,
     /// For each stored column, its position among the decoded ones.
     decoded: Vec<Option<usize>>,
     /// The position of [`ROW_KEY`], in a table without a key.
     row_key: Option<usize>,
-    /// Rows of the source's stream, and the next one.
+    /// The current batch of packets, and the index of the next one.
     packets: Option<(RecordBatch, usize)>,
     statements: Option<Chunk>,
     waiting: Option<Waiting>,
-    /// They were not asked for yet.
+    /// The marks for `waiting` were not requested yet.
     needs_marks: bool,
     /// The marks that were read for `waiting`.
     stored: HashMap<Digest, Mark>,
-    /// Those of this epoch.
+    /// Marks changed in this epoch.
     changed: HashMap<Digest, Mark>,
     sweep: Option<Sweep>,
 }

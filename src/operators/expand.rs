@@ -1,4 +1,4 @@
-//! Operators that make several rows of one, without state: grouping sets, elements of lists.
+//! Stateless operators that emit several rows per input row: grouping sets and `unnest`.
 
 use super::linear::{Project, stateless};
 use super::{OpContext, Operator, StateRows, Step};
@@ -10,10 +10,10 @@ use eddyline_protocol::plan::{ExpandNode, UnnestNode};
 use eddyline_types::{Chunk, Result};
 use std::sync::Arc;
 
-/// Gives each chunk through several projections.
+/// Emits each chunk once per projection.
 pub struct Expand {
     projects: Vec<Project>,
-    /// The chunk, and how many projections it was given to.
+    /// The input chunk, and the number of projections already applied.
     pending: Option<(Chunk, usize)>,
 }
 
@@ -58,7 +58,7 @@ impl Operator for Expand {
 /// Rows of an output chunk, at most.
 const OUTPUT_ROWS: usize = 4096;
 
-/// Gives each row once for every element of its lists.
+/// Emits each row once per element of its lists.
 pub struct Unnest {
     node: UnnestNode,
     schema: SchemaRef,

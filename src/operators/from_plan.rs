@@ -1,4 +1,4 @@
-//! From plan to operator: the one place where a task's builder asks for operators.
+//! Builds operators from plan nodes.
 
 use super::Operator;
 use super::agg::{HashAgg, PartialAgg};
@@ -27,7 +27,7 @@ use eddyline_types::{Error, OperatorId, Result, ShardId, TableId, vnode};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// What an operator may know of the shard that it will run in.
+/// The shard that an operator is built for.
 pub struct ShardSpec<'a> {
     /// The job's graph, for the descriptors of its state tables.
     pub graph: &'a FragmentGraph,
@@ -39,9 +39,9 @@ pub struct ShardSpec<'a> {
     pub upstream: Option<&'a TableDesc>,
     /// Rows that a backfill, or any other scan of a table, reads at a time.
     pub backfill_rows: usize,
-    /// For a sink: what it shares with the delivery of its log.
+    /// For a sink: state shared with the delivery task.
     pub handover: Arc<Handover>,
-    /// For each operator that needs embeddings: what it shares with the task that asks for them.
+    /// For each embedding operator: the queue shared with the task that calls the endpoint.
     pub embeddings: &'a BTreeMap<OperatorId, Arc<EmbeddingQueue>>,
     /// The size of a full segment of a vector index.
     pub segment_bytes: u64,
@@ -109,7 +109,7 @@ pub fn chain_operator(spec: &ShardSpec<'_>, node: &Node, input: &SchemaRef) -> R
     spec.expiring(operator, &node.kind.tables())
 }
 
-/// The operator of a fragment's head (join, backfill); `None` for heads that only let chunks in (source, DML, receive), which the task is itself.
+/// The operator of a fragment's head (join, backfill). `None` for source, DML and receive heads, which the task implements itself.
 pub fn head_operator(spec: &ShardSpec<'_>, fragment: &Fragment) -> Result<Option<Box<dyn Operator>>> {
     Ok(match &fragment.head {
         Head::Source { .. } | Head::Dml { .. } | Head::Receive { .. } => None,

@@ -1,4 +1,4 @@
-//! Operators without state: filter, project, row id and the blackhole sink. Linear: what holds for rows holds for deltas.
+//! Stateless operators: filter, project, row ID and the blackhole sink. They are linear, so they apply to deltas as they do to rows.
 
 use super::{OpContext, Operator, StateRows, Step, row_errors};
 use arrow::array::{Array, AsArray, Int64Array};
@@ -10,7 +10,7 @@ use eddyline_protocol::{Barrier, Expr};
 use eddyline_types::{Chunk, Epoch, Error, Result};
 use std::sync::Arc;
 
-/// The next output of an operator that has at most one: shared by all that map chunk to chunk.
+/// Emits the pending chunk of an operator that buffers at most one.
 pub(super) fn give(pending: &mut Option<Chunk>) -> Step {
     match pending.take() {
         Some(chunk) if !chunk.is_empty() => Step::Emit(chunk),
@@ -120,11 +120,11 @@ const BITS_PER_MILLI: u32 = 22;
 
 /// Adds a column of unique ids to append-only rows.
 ///
-/// Shard `i` of `n` takes every n-th number, from the time of its first barrier on. Epochs never go back, so a restarted shard begins above
-/// all that an earlier one can have given, and no counter is kept in state.
+/// Shard `i` of `n` takes every n-th number, starting from the time of its first barrier. Epochs are monotonic, so a restarted shard
+/// starts above all earlier IDs and no counter is stored.
 pub struct RowId {
     schema: SchemaRef,
-    /// Where the ids go.
+    /// Position of the ID column.
     position: usize,
     next: Option<u64>,
     shard: u32,
@@ -133,7 +133,7 @@ pub struct RowId {
 }
 
 impl RowId {
-    /// Emits chunks of schema `output`: the input's columns and an int64, which is the last column but in an altered table.
+    /// Emits chunks of schema `output`: the input's columns and an int64, which is last unless the table was altered.
     pub fn new(output: SchemaRef, shard: u32, shards: u32) -> Self {
         let position = output.index_of(ROW_ID).unwrap_or(output.fields().len().saturating_sub(1));
         RowId { schema: output, position, next: None, shard, shards, pending: None }
@@ -151,7 +151,7 @@ impl Operator for RowId {
         }
         let next = self.next.as_mut().ok_or_else(|| Error::internal("a row came before the first barrier"))?;
         let (stride, rows) = (u64::from(self.shards), chunk.num_rows() as u64);
-        // Ids are only unique: the wrap to negative numbers in 2039 does no harm.
+        // IDs only need to be unique, so wrapping to negative numbers in 2039 is harmless.
         let ids = Int64Array::from_iter_values((0..rows).map(|i| next.wrapping_add(i * stride) as i64));
         *next = next.wrapping_add(rows * stride);
         let mut columns = chunk.batch().columns().to_vec();
@@ -177,7 +177,7 @@ impl Operator for RowId {
     }
 }
 
-/// A sink that counts rows and forgets them.
+/// A sink that counts rows and discards them.
 pub struct Blackhole {
     rows: metrics::Counter,
 }

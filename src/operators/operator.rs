@@ -1,4 +1,4 @@
-//! The operator trait: what every operator promises, and what the task that drives it promises in return.
+//! The operator trait and its contract with the task that drives it.
 
 use crate::time::expiry::ExpiryRule;
 use arrow::array::{BinaryArray, RecordBatch};
@@ -8,20 +8,20 @@ use eddyline_protocol::{Barrier, ErrorRecord};
 use eddyline_types::key::KeyRange;
 use eddyline_types::{Chunk, Result, TableId};
 
-/// What `step` gives.
+/// The result of one call of `step`.
 #[derive(Debug)]
 pub enum Step {
-    /// Nothing is left to do for what was pushed.
+    /// All pushed input is processed.
     Done,
     /// One output chunk (not empty); call `step` again.
     Emit(Chunk),
-    /// There is nothing to put out yet, and more to do: others may go first, then call `step` again.
+    /// Work remains but there is no output yet. The task may yield, then calls `step` again.
     Again,
     /// State is missing: answer every request with `supply`, then call `step` again.
     Need(Vec<StateRequest>),
 }
 
-/// State that an operator asks its task for.
+/// A read of state that the task performs for an operator.
 #[derive(Clone, Debug)]
 pub enum StateRequest {
     /// All rows of a table in the shard's vnodes, at the epoch that the shard started from. Answered by one or more `supply` calls, the last with `last`.
@@ -30,11 +30,11 @@ pub enum StateRequest {
     LoadShared(TableId),
     /// The first or last rows of a range of table keys, at the last barrier's epoch. Answered like `Read`.
     Range {
-        /// Which table.
+        /// The table to read.
         table: TableId,
         /// Within the shard's vnodes.
         range: KeyRange,
-        /// At most so many rows.
+        /// Maximum number of rows.
         limit: usize,
         /// In descending order.
         reverse: bool,
@@ -42,24 +42,24 @@ pub enum StateRequest {
     /// Rows of a table in the shard's vnodes after `position` (a table key, `None`: from the start), at most `limit`, in key order with their keys, at the last
     /// barrier's epoch. For backfill: the table is another job's. Answered by one `supply`; `last` = the end of the table was reached.
     Read {
-        /// Which table.
+        /// The table to read.
         table: TableId,
         /// Exclusive lower bound.
         position: Option<Vec<u8>>,
-        /// At most so many rows.
+        /// Maximum number of rows.
         limit: usize,
     },
-    /// Rows of these table keys, at the last barrier's epoch (the operator knows what it changed since). Answered by one `supply` with the rows that
-    /// there are, in key order with their keys.
+    /// Point reads at the last barrier's epoch; the operator tracks its own later changes.
+    /// Answered by one `supply` with the existing rows and their keys, in key order.
     Get {
-        /// Which table.
+        /// The table to read.
         table: TableId,
         /// Table keys, ascending, without duplicates.
         keys: BinaryArray,
     },
     /// All rows whose table keys begin with one of these, at the last barrier's epoch. Answered by one or more `supply` calls, the last with `last`.
     Prefixes {
-        /// Which table.
+        /// The table to read.
         table: TableId,
         /// The first key columns, encoded; ascending, without duplicates.
         prefixes: BinaryArray,
@@ -69,43 +69,43 @@ pub enum StateRequest {
 /// The answer to a `StateRequest`.
 #[derive(Clone, Debug)]
 pub struct StateRows {
-    /// Of which table.
+    /// The table that was read.
     pub table: TableId,
     /// Rows with the table's schema.
     pub rows: RecordBatch,
     /// Their table keys (for `Read` and `Get`).
     pub keys: Option<BinaryArray>,
-    /// Nothing follows.
+    /// This is the final batch.
     pub last: bool,
 }
 
-/// What an operator can tell its task while it works.
+/// Side inputs and outputs that an operator exchanges with its task.
 #[derive(Debug, Default)]
 pub struct OpContext {
     /// State changes of the epoch that is being closed; the task writes them at the barrier's epoch.
     pub writes: Vec<TableWrite>,
     /// Rows that failed to evaluate, in this epoch.
     pub errors: Vec<ErrorRecord>,
-    /// During a barrier, the watermarks that come with it. What the operator leaves here goes on.
+    /// During a barrier, its watermarks. The operator may modify them before they are forwarded.
     pub watermarks: Vec<Watermark>,
     /// Time has changed state or output without any input, so a checkpoint must follow.
     pub is_changed: bool,
-    /// The memory limit in bytes, while the process holds more or will within half a second.
+    /// The memory limit in bytes, if the process exceeds it or is projected to within half a second.
     pub exceeded_memory_limit: Option<u64>,
     /// When the last barrier reached the operator, in microseconds since 1970.
     pub now_micros: u64,
 }
 
-/// What happens at the inlet of a shard.
+/// An event of a shard's source reader or DML input.
 #[derive(Clone, Copy, Debug)]
 pub enum InletEvent<'a> {
     /// The reader's state at a time, in microseconds since 1970. The batch's rows are pushed next, if it has any.
     Batch(u64, &'a ReadProgress),
-    /// What the rows of the statements that are pushed next do to the watermark.
+    /// The effect of the next DML rows on the watermark.
     Statements(WatermarkEffect),
-    /// The reader is paused or disconnected: its silence means nothing.
+    /// The reader is paused or disconnected, so a lack of rows does not imply idleness.
     Interrupted,
-    /// A bounded source has given its last row.
+    /// A bounded source is exhausted.
     Ended,
 }
 
@@ -131,14 +131,14 @@ pub trait Operator: Send {
     /// Does a bounded piece of work.
     fn step(&mut self, cx: &mut OpContext) -> Result<Step>;
 
-    /// Takes state that was asked for.
+    /// Delivers requested state.
     fn supply(&mut self, rows: StateRows, cx: &mut OpContext) -> Result<()>;
 
     /// Closes an epoch. All input of the epoch was pushed.
     fn barrier(&mut self, barrier: &Barrier, cx: &mut OpContext) -> Result<()>;
 
-    /// Makes room: forgets what its tables have too, the longest unchanged first, until it holds about `bytes`. Called when a checkpoint was written.
-    /// Later it asks for what it misses.
+    /// Evicts persisted state, least recently changed first, until about `bytes` remain. Called after a checkpoint is written.
+    /// Evicted state is requested again on demand.
     fn evict(&mut self, _bytes: usize) -> Result<()> {
         Ok(())
     }
@@ -149,7 +149,7 @@ pub trait Operator: Send {
         Ok(false)
     }
 
-    /// Takes note of the shard's inlet.
+    /// Observes an event of the shard's input.
     fn observe(&mut self, _event: InletEvent<'_>) {}
 
     /// When it needs a barrier even if no row comes, in microseconds since 1970.
@@ -162,8 +162,8 @@ pub trait Operator: Send {
         Vec::new()
     }
 
-    /// Whether there is work to do without input (a backfill's snapshot). While it is true and no message waits, the task calls `step` until
-    /// one `Emit` or `Done`; a message may enter right after that, so work of this kind is never in the way of a barrier.
+    /// Whether there is work to do without input (a backfill's snapshot). While this is true and no message is queued, the task calls `step`
+    /// until one `Emit` or `Done`. It then checks for messages, so background work never blocks a barrier.
     fn has_background_work(&self) -> bool {
         false
     }

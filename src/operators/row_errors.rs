@@ -1,4 +1,4 @@
-//! Poison rows: what becomes of a row whose expression failed. Its value is NULL; this records why, with the row as JSON.
+//! Poison rows. An expression that fails yields NULL, and the error is recorded with the row as JSON.
 
 use super::OpContext;
 use arrow::array::{ArrayRef, RecordBatch, StringArray};
@@ -27,7 +27,7 @@ pub fn record(cx: &mut OpContext, expression: &str, chunk: &Chunk, errors: &[Row
     }
 }
 
-/// Records that an aggregate's value cannot be given; `key` is the group's row.
+/// Records that an aggregate overflowed; `key` is the group's row.
 pub fn record_overflow(cx: &mut OpContext, expression: &str, key: &RecordBatch, row: usize) {
     if cx.errors.len() > MAX_RECORDS_PER_EPOCH {
         return;

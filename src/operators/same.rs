@@ -1,4 +1,4 @@
-//! Whether values are the same, for all types.
+//! Null-safe equality for all types.
 
 use arrow::array::{Array, ArrayRef, BooleanArray};
 use arrow::compute::kernels::cmp;

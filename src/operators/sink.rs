@@ -1,7 +1,8 @@
-//! The log of a sink: changes wait in it until their target has taken them.
+//! The sink log: buffers changes durably until they are delivered.
 //!
-//! At a checkpoint the changes since the last one are summed by key and appended, in the checkpoint's epoch: what the target gets is what was committed, once, and a slow
-//! target holds no barrier. Rows that were delivered are dropped at the next checkpoint. The log is a singleton, so its positions are one order.
+//! Each checkpoint consolidates the changes since the last one by key and appends them in its own epoch. The target thus gets only
+//! committed changes, each logged once, and a slow target does not delay barriers. Delivered rows are deleted at the next checkpoint.
+//! The log is a singleton, so positions are totally ordered.
 
 use crate::state::net::{Left, Net};
 use crate::state::write::StateTable;
@@ -25,15 +26,15 @@ const PIECE: usize = 1 << 15;
 /// Positions whose event times are kept while the target is behind.
 const MAX_EVENT_TIMES: usize = 1024;
 
-/// How far event time is in the columns that have a watermark.
+/// The event time of each column that has a watermark.
 pub type EventTimes = Vec<(usize, i64)>;
 
-/// How far a sink is, shared by who writes its log and who empties it.
+/// A sink's log positions and rejected rows, shared by the log writer and the delivery task.
 #[derive(Debug, Default)]
 pub struct Handover {
     /// The next position of the log, checkpoints under way included.
     pub written: AtomicI64,
-    /// The target has taken what comes before this position.
+    /// All changes before this position are delivered.
     pub delivered: AtomicI64,
     rejected: Mutex<Rejected>,
     /// By the position that the log had reached, ascending.
@@ -45,7 +46,7 @@ pub struct Handover {
 struct Rejected {
     /// By position.
     waiting: BTreeMap<i64, ErrorRecord>,
-    /// The last checkpoint that took some.
+    /// The last checkpoint that recorded any.
     recorded_in: Epoch,
 }
 
@@ -62,7 +63,7 @@ impl Handover {
         all.push_back((position, times));
     }
 
-    /// The latest event times that no change from a position on is behind, if any are known. Earlier ones are forgotten.
+    /// The latest known event times that are lower bounds for all changes from `position` on. Earlier entries are discarded.
     pub fn event_times(&self, position: i64) -> Option<EventTimes> {
         let mut all = self.event_times.lock().unwrap_or_else(PoisonError::into_inner);
         let latest = all.partition_point(|(reached, _)| *reached <= position).checked_sub(1)?;
@@ -100,7 +101,7 @@ impl Handover {
     }
 }
 
-/// See the module's documentation.
+/// Appends to and truncates a sink's log.
 pub struct LogWriter {
     log: StateTable,
     progress: StateTable,
@@ -146,7 +147,7 @@ impl LogWriter {
         })
     }
 
-    /// Appends rows with what happened to them.
+    /// Appends rows with their change kinds.
     fn append(&mut self, columns: &[ArrayRef], changes: Vec<i16>, cx: &mut OpContext) -> Result<()> {
         let rows = changes.len();
         let positions = Int64Array::from_iter_values(self.next..self.next + rows as i64);
@@ -216,7 +217,7 @@ impl LogWriter {
         self.append_picked(&net.rows, &picks, changes, cx)
     }
 
-    /// Tells how far event time is, if all rows so far are in the log.
+    /// Publishes the event times if all rows so far are in the log.
     fn note_event_times(&self, cx: &OpContext) -> Result<()> {
         if !self.watermarks.is_empty() && self.changes.is_empty() {
             let times = self.watermarks.iter().map(|(column, bound)| Ok((*column, bound.event_time(&cx.watermarks)?)));
@@ -271,7 +272,7 @@ impl Operator for LogWriter {
         if barrier.kind != BarrierKind::Checkpoint {
             return self.note_event_times(cx);
         }
-        // What is delivered now is committed, so it is in the log: this checkpoint's rows are behind it.
+        // Delivered rows are committed, so they precede this checkpoint's rows in the log.
         let delivered = self.handover.take_records(barrier.epoch, &mut cx.errors).min(self.next);
         let before = (self.next, self.first, self.born);
         if delivered > self.first {

@@ -1,4 +1,4 @@
-//! Scalar expressions of plans: bytes for the engine, text for people.
+//! Serializes the scalar expressions of plans, and formats them for EXPLAIN.
 
 use datafusion::common::DFSchema;
 use datafusion::logical_expr::{BinaryExpr, Case, Expr, ExprSchemable, Operator};
@@ -19,12 +19,12 @@ pub(crate) fn encode_expr(expr: &Expr, schema: &DFSchema) -> Result<plan::Expr> 
     })
 }
 
-/// An expression as a person would write it.
+/// Formats an expression as SQL.
 pub(crate) fn text(expr: &Expr) -> String {
     write(expr, 0)
 }
 
-/// `strength` is that of the operator around: weaker ones inside get parentheses.
+/// `strength` is the precedence of the enclosing operator. Operators with a lower one get parentheses.
 fn write(expr: &Expr, strength: u8) -> String {
     match expr {
         Expr::Column(c) => crate::bind_output_name(&c.name).to_string(),

@@ -1,4 +1,4 @@
-//! Calls of `row_number()` and its kin that rewrites need.
+//! Builds calls of ranking window functions for plan rewrites.
 
 use datafusion::common::Result;
 use datafusion::error::DataFusionError;
@@ -10,6 +10,6 @@ use eddyline_expr::registry;
 pub(crate) fn rank(function: &str, partition: Vec<Expr>, order: Vec<Sort>) -> Result<Expr> {
     let found = registry::window(function).ok_or_else(|| DataFusionError::Internal(format!("{function} is not registered")))?;
     let call = Expr::from(WindowFunction::new(WindowFunctionDefinition::WindowUDF(found), Vec::new())).partition_by(partition);
-    // An empty order would be taken for one.
+    // The builder treats even an empty list as an ORDER BY.
     if order.is_empty() { call.build() } else { call.order_by(order).build() }
 }

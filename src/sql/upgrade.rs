@@ -1,4 +1,4 @@
-//! What becomes of the catalog entries that earlier releases stored.
+//! Migrates catalog entries stored by earlier releases.
 
 use crate::bind::{Binder, without};
 use crate::parse::{AlterAction, ColumnTree, ObjectTree, Tree, on_big_stack, parse};

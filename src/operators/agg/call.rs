@@ -1,4 +1,4 @@
-//! The calls of an aggregate: which rows count for each, where its words are in a group's record, and which values it shares with others.
+//! The calls of an aggregate: their input rows, their offsets in a group's record, and the value sets that they share.
 
 use super::functions::{self, Aggregate};
 use super::multiset::ValueSets;
@@ -23,7 +23,7 @@ struct Call {
     text: String,
 }
 
-/// See the module's documentation.
+/// All calls of one aggregate operator, with the layout of a group's record.
 pub struct Calls {
     calls: Vec<Call>,
     pub sets: Vec<ValueSets>,
@@ -165,7 +165,7 @@ impl Calls {
         self.calls.iter().map(result).collect()
     }
 
-    /// Each call in words.
+    /// The SQL text of each call.
     pub fn texts(&self) -> impl Iterator<Item = &str> {
         self.calls.iter().map(|call| call.text.as_str())
     }

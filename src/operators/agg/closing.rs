@@ -1,4 +1,4 @@
-//! Groups that end with time. They are forgotten below a watermark, and with EMIT ON WINDOW CLOSE emitted only then.
+//! Window close for aggregates. Groups below the watermark are dropped; with EMIT ON WINDOW CLOSE they are emitted only then.
 //!
 //! A closed group leaves the table in the checkpoint that covers its output, so it is emitted once. If not all groups are in memory, closing scans the table.
 
@@ -19,7 +19,7 @@ const PAGE_GROUPS: usize = 1 << 14;
 
 /// How far the windows of an aggregate are closed.
 pub(super) struct WindowCloser {
-    /// Among the group columns.
+    /// Position of the time column among the group columns.
     column: usize,
     watermark: CompiledBound,
     bound: i64,
@@ -56,7 +56,7 @@ impl WindowCloser {
         self.scan.is_some()
     }
 
-    /// A group without a time goes too, but is in no window to emit.
+    /// A group with a NULL time is dropped too, but belongs to no window and is not emitted.
     fn has_passed(&self, groups: &[ArrayRef]) -> Result<Vec<bool>> {
         Ok(integers(&groups[self.column])?.iter().map(|time| time.is_none_or(|time| time < self.bound)).collect())
     }
@@ -84,7 +84,7 @@ impl HashAgg {
         }
     }
 
-    /// See [`crate::Operator::expire`]. Groups that keep their values are only forgotten, once the checkpoint is written.
+    /// See [`crate::Operator::expire`]. Groups that keep their values are only evicted, after the checkpoint is written.
     pub(super) fn expire_groups(&mut self, rule: &ExpiryRule<'_>) -> Result<bool> {
         if rule.table() != self.table.desc.id {
             return Ok(false);
@@ -122,7 +122,7 @@ impl HashAgg {
         Ok(Some(Chunk::append_only(rows)).filter(|rows| !rows.is_empty()))
     }
 
-    /// Emits and deletes the closed groups of a page that memory knows nothing of.
+    /// Emits and deletes the closed groups of a page that are not resident.
     fn close_page(&mut self, closer: &mut WindowCloser, page: &StateRows, cx: &mut OpContext) -> Result<Option<Chunk>> {
         let keys = page.keys.as_ref().ok_or_else(|| Error::internal("a page came without keys"))?;
         closer.scan = (!page.last).then(|| keys.iter().next_back().flatten().map(<[u8]>::to_vec));

@@ -1,8 +1,8 @@
-//! Aggregates whose groups are in memory in part only.
+//! Cache misses and eviction for aggregates whose groups are not all resident.
 //!
-//! As a rule a group that comes up and is not there gets a record of what is new, and all such records of an epoch are completed at its barrier by one read
-//! of the table, in key order: everything in them is a sum, or an extreme of append-only input, so old and new add up. What a group's values (DISTINCT,
-//! retractable min and max, percentiles) come to does not: rows of groups that keep their values wait until these were read.
+//! A non-resident group normally gets a record that holds only the new input. At the barrier, one read in key order merges the stored
+//! state into all such records. This works because sums, and extremes of append-only input, are mergeable. Value sets (DISTINCT,
+//! retractable min and max, percentiles) are not, so their rows are deferred until the group's values are loaded.
 
 use super::{CHANGED_AT, FLAGS, HashAgg, PERSISTED, USED};
 use crate::StateRequest;
@@ -34,7 +34,7 @@ impl HashAgg {
         self.tables().map(read).collect()
     }
 
-    /// The rest of a large table is read when it is needed. A part of a group's values is of no use.
+    /// Ends the initial load. Large tables are read on demand, and partly loaded value sets are discarded.
     pub(super) fn started(&mut self) -> Result<()> {
         if !self.resident && self.keeps_values() {
             self.keep(&[]);
@@ -57,7 +57,7 @@ impl HashAgg {
         Ok(slots)
     }
 
-    /// Asks for the groups that waiting chunks have and memory has not, with their values.
+    /// Requests the non-resident groups of deferred chunks, with their values.
     pub(super) fn ask_values(&mut self) -> Result<Vec<StateRequest>> {
         let chunks = self.waiting.take();
         let mut unknown = Vec::new();
@@ -85,7 +85,7 @@ impl HashAgg {
         std::iter::once(groups).chain(self.calls.sets.iter().map(|sets| prefixes(&sets.table))).collect()
     }
 
-    /// Asks for the rows of changed groups that were not read.
+    /// Requests the stored rows of changed groups that are not loaded yet.
     pub(super) fn ask(&mut self) -> Result<Option<StateRequest>> {
         let rest = self.unread.len().saturating_sub(GROUPS_PER_READ);
         let unread = self.unread.split_off(rest);
@@ -98,7 +98,7 @@ impl HashAgg {
         Ok(Some(StateRequest::Get { table: self.table.desc.id, keys }))
     }
 
-    /// Adds rows that were asked for to their groups, which hold only what came since, and to their old records, which hold nothing.
+    /// Merges stored rows into their groups' current records (new input only so far) and old records (empty so far).
     pub(super) fn merge(&mut self, asked: &BinaryArray, places: &[u32], rows: &RecordBatch, found: &BinaryArray) -> Result<()> {
         let mut at = 0;
         let mut old = Vec::with_capacity(found.len());
@@ -115,7 +115,7 @@ impl HashAgg {
         self.calls.merge(self.keys.words_mut(), &slots, columns)
     }
 
-    /// Forgets the groups that changed longest ago, until about `bytes` are left.
+    /// Evicts the least recently changed groups until about `bytes` remain.
     pub(super) fn forget(&mut self, bytes: usize) {
         let held = crate::Operator::memory_bytes(self);
         if held <= bytes || self.is_global() || !self.changed.is_empty() {

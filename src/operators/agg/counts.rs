@@ -1,6 +1,6 @@
 //! The values of one group in order, each with its signed count: a B-tree whose nodes know the sum and the largest of their positive counts.
 //!
-//! Most groups have one or two values, and are one short leaf. Nodes split when they are full and go when they are empty.
+//! Most groups have one or two values and need one short leaf. Full nodes are split and empty nodes are removed.
 
 use super::value::Value;
 use eddyline_types::{Error, Result};
@@ -8,7 +8,7 @@ use eddyline_types::{Error, Result};
 /// Most entries of a node.
 const FANOUT: usize = 32;
 
-/// See the module's documentation.
+/// An order-statistic B-tree from values to signed counts.
 pub enum OrderedCounts {
     #[allow(missing_docs)]
     Leaf(Vec<(Value, i64)>),
@@ -18,7 +18,7 @@ pub enum OrderedCounts {
 
 /// A child of an inner node.
 pub struct Subtree {
-    /// Above all values of the child before, and not above its own unless it is the first.
+    /// Separator key: greater than all values of the previous child. Except in the first child, also a lower bound of this one.
     low: Value,
     total: i64,
     most: i64,
@@ -111,7 +111,7 @@ impl OrderedCounts {
         }))
     }
 
-    /// How often a value is there.
+    /// The count of a value.
     pub fn get(&self, value: &Value) -> i64 {
         match self {
             OrderedCounts::Leaf(entries) => entries.binary_search_by(|(other, _)| other.cmp(value)).map_or(0, |at| entries[at].1),
@@ -135,7 +135,7 @@ impl OrderedCounts {
         }
     }
 
-    /// The smallest or largest value that is there at least `count` times.
+    /// The smallest or largest value whose count is at least `count`.
     fn outermost(&self, count: i64, is_largest: bool) -> Option<&Value> {
         match self {
             OrderedCounts::Leaf(entries) => first_or_last(entries, is_largest, |entry| entry.1 >= count).map(|entry| &entry.0),
@@ -168,7 +168,6 @@ impl OrderedCounts {
         }
     }
 
-    /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         match self {
             OrderedCounts::Leaf(entries) => entries.is_empty(),
@@ -176,7 +175,7 @@ impl OrderedCounts {
         }
     }
 
-    /// Bytes that one value takes, with its share of unused room and of inner nodes.
+    /// Bytes per value, including its share of spare capacity and inner nodes.
     pub fn entry_bytes(value: &Value) -> usize {
         size_of::<(Value, i64)>() * 4 / 3 + value.heap_bytes()
     }

@@ -14,7 +14,7 @@ struct Entry {
     is_stored: bool,
 }
 
-/// See the module's documentation.
+/// Signed counts by group and value, for DISTINCT calls.
 #[derive(Default)]
 pub struct DistinctCounts {
     index: HashTable<u32>,
@@ -90,7 +90,7 @@ impl DistinctCounts {
         if has_overflowed { Err(Error::internal("weight overflow")) } else { Ok(crossings) }
     }
 
-    /// Gives the group, the value and the counts of every entry that the table has differently, and forgets those without counts.
+    /// Calls `write` with the group, value and counts of each entry that differs from the table. Drops entries whose counts are zero.
     pub fn take_changes(&mut self, mut write: impl FnMut(u32, Value, &[i64])) {
         for at in std::mem::take(&mut self.changed) {
             let (entry, counts) = (&mut self.entries[at as usize], &self.counts[at as usize * self.width..][..self.width]);

@@ -5,7 +5,7 @@
 //! `old`; after the barrier, old and new values are computed column by column, a bounded number of groups a step. State rows are written at
 //! checkpoints only, for the groups that changed since the last one.
 //!
-//! Memory may hold a part of the groups only: see [`cold`]. Groups may end with time: see [`closing`]. Rows may come summed up: see [`partial`].
+//! See [`cold`] for non-resident groups, [`closing`] for window close and [`partial`] for two-phase aggregation.
 //!
 //! Invariant: at every barrier the sum of all that was emitted is the aggregate of the sum of all input. A group exists while its row count is
 //! positive; the global group (no group columns) always.
@@ -55,10 +55,10 @@ const PERSISTED: u64 = 4;
 const EMITTED: u64 = 8;
 /// The record is in use.
 const USED: u64 = 16;
-/// Above the flags: when the group changed last, in checkpoints.
+/// Bit offset, above the flags, of the checkpoint number at which the group last changed.
 const CHANGED_AT: u32 = 32;
 
-/// Rows folded at a time: what their records take stays in the second-level cache from the lookup to the last accumulator.
+/// Rows folded at a time, so that their records stay in the L2 cache from the lookup to the last accumulator.
 const BLOCK_ROWS: usize = 1024;
 /// Groups of one output chunk: two rows each.
 const GROUPS_PER_STEP: usize = 2048;
@@ -75,7 +75,7 @@ enum Phase {
     },
 }
 
-/// See the module's documentation.
+/// The incremental GROUP BY operator.
 pub struct HashAgg {
     group: Vec<usize>,
     table: StateTable,
@@ -91,11 +91,11 @@ pub struct HashAgg {
     old: Vec<u64>,
     /// Groups changed since the last checkpoint.
     changed: Vec<u32>,
-    /// All groups of the table are in memory: a new one is new.
+    /// All groups of the table are in memory, so a miss needs no read.
     resident: bool,
     /// Positions in `dirty` of groups whose rows were not read.
     unread: Vec<u32>,
-    /// What was asked for: table keys, and positions in `dirty`.
+    /// The pending read: table keys, and positions in `dirty`.
     asked: Option<(BinaryArray, Vec<u32>)>,
     /// Rows of groups whose values were not read.
     waiting: Waiting,
@@ -103,7 +103,7 @@ pub struct HashAgg {
     checkpoints: u32,
     /// With EMIT ON WINDOW CLOSE.
     closer: Option<WindowCloser>,
-    /// Groups to forget after the checkpoint, ascending.
+    /// Groups to evict after the checkpoint, ascending.
     expired: Vec<u32>,
 }
 
@@ -232,7 +232,7 @@ impl HashAgg {
         Ok(Some(Chunk::new(RecordBatch::try_new(self.schema.clone(), columns)?, weights)?))
     }
 
-    /// A sum that does not fit its type is NULL; recorded when it starts.
+    /// A sum that overflows its type is NULL. The error is recorded when the overflow first occurs.
     fn record_overflows(&self, keys: &[ArrayRef], overflows: &[Vec<usize>], exists: &[bool], cx: &mut OpContext) -> Result<()> {
         let n = exists.len() / 2;
         for (call, over) in self.calls.texts().zip(overflows).filter(|(_, over)| !over.is_empty()) {
@@ -248,11 +248,11 @@ impl HashAgg {
         Ok(())
     }
 
-    /// Writes what changed since the last checkpoint; groups without rows go.
+    /// Writes the groups changed since the last checkpoint and deletes empty ones.
     fn write(&mut self, cx: &mut OpContext) -> Result<()> {
         let stride = self.keys.stride();
         let mut changed = std::mem::take(&mut self.changed);
-        // In the order of memory: reading records at random costs more than the sort.
+        // Sort by slot: random access to the records costs more than the sort.
         changed.sort_unstable();
         for sets in &mut self.calls.sets {
             cx.writes.extend(sets.checkpoint(&self.keys)?);

@@ -1,4 +1,4 @@
-//! The values of one argument per group, with signed counts, and their state table. All calls that can use the same ones share them.
+//! Per-group multisets of one argument's values, and their state table. Compatible calls share them.
 //!
 //! Retractable `min` and `max` and ordered-set aggregates keep them in order ([`super::counts`]), DISTINCT hashed ([`super::distinct`]).
 //! Counts may be negative for a while within an epoch.
@@ -48,7 +48,7 @@ enum Counts {
     Hashed(DistinctCounts),
 }
 
-/// See the module's documentation.
+/// The value multiset of every group, for one argument.
 pub struct ValueSets {
     pub table: StateTable,
     /// The column of the values.

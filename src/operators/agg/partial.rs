@@ -19,7 +19,7 @@ const MAX_GROUPS: usize = 8192;
 /// Rows that pass unaggregated after a flush that did not halve its input.
 const BYPASS_ROWS: usize = 32 * MAX_GROUPS;
 
-/// See the module's documentation.
+/// The local pre-aggregation operator.
 pub struct PartialAgg {
     group: Vec<usize>,
     keys: KeyTable,

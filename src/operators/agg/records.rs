@@ -1,4 +1,4 @@
-//! What an aggregate function works on: its words of the groups' records, and the rows of a chunk that count for it.
+//! The inputs of an accumulator: its words in the group records, and the selected rows of a chunk.
 
 use arrow::array::{ArrayRef, AsArray, Int64Array};
 use arrow::buffer::BooleanBuffer;
@@ -6,7 +6,7 @@ use arrow::datatypes::Int64Type;
 use eddyline_types::{Error, Result, SqlState};
 use std::sync::Arc;
 
-/// Records of `stride` words, of which a call's begin at `at`.
+/// A view of records of `stride` words. The call's words start at offset `at`.
 #[derive(Clone, Copy)]
 pub struct Records<'a> {
     pub words: &'a [u64],
@@ -49,18 +49,18 @@ impl RecordsMut<'_> {
     }
 }
 
-/// The rows of a chunk that count for a call.
+/// The rows of a chunk that a call aggregates.
 pub struct Input<'a> {
     /// The group of each row.
     pub slots: &'a [u32],
-    /// Rows that count (filter and not NULL); `None`: all.
+    /// Rows that pass FILTER and have no NULL argument; `None`: all.
     pub select: Option<&'a BooleanBuffer>,
     /// Weights; `None`: all 1.
     pub weights: Option<&'a [i64]>,
 }
 
 impl Input<'_> {
-    /// Calls `f(row, group, weight)` for every row that counts.
+    /// Calls `f(row, group, weight)` for every selected row.
     #[inline(always)]
     pub fn each(&self, mut f: impl FnMut(usize, usize, i64)) {
         match (self.select, self.weights) {
@@ -89,8 +89,8 @@ pub fn write128(words: &mut [u64], value: i128) {
     words[1] = (value >> 64) as u64;
 }
 
-/// Values of different lengths. A word of a record says where its value is; 0: it has none. Values are never overwritten, because the copy of a record that
-/// was taken when the epoch began still refers to its old one.
+/// Variable-length values, each referenced by one word of a record (0: no value).
+/// Values are never overwritten, because the record's copy from the start of the epoch still refers to the old one.
 #[derive(Default)]
 pub struct ByteArena {
     all: Vec<u8>,
@@ -100,7 +100,7 @@ pub struct ByteArena {
 
 /// Bits of a reference that hold the length; above is the position, plus 1.
 const LENGTH_BITS: u32 = 26;
-/// Bytes that are worth a compaction.
+/// Minimum size for a compaction.
 const COMPACT_BYTES: usize = 1 << 20;
 
 impl ByteArena {
@@ -123,7 +123,7 @@ impl ByteArena {
         word
     }
 
-    /// Drops the bytes that no record refers to, when they may be the majority or when `evicted` says that records went.
+    /// Frees unreferenced bytes if they may be the majority, or if records were `evicted`.
     pub fn compact(&mut self, records: RecordsMut<'_>, evicted: bool) {
         if !evicted && self.all.len() < 2 * self.live + COMPACT_BYTES {
             return;

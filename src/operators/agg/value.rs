@@ -41,7 +41,7 @@ pub struct ValueCodec {
     converter: Option<RowConverter>,
 }
 
-/// The values of a column; what stands at NULLs is arbitrary.
+/// The values of a column. Entries at NULL positions are arbitrary.
 pub enum Values {
     #[allow(missing_docs)]
     Fixed(Vec<i128>),
@@ -50,7 +50,6 @@ pub enum Values {
 }
 
 impl Values {
-    /// One value.
     pub fn get(&self, row: usize) -> Value {
         match self {
             Values::Fixed(values) => Value::Fixed(values[row]),
@@ -77,7 +76,6 @@ fn flip32(bits: i32) -> i32 {
 }
 
 impl ValueCodec {
-    /// A codec for a type.
     pub fn new(data_type: DataType) -> Result<Self> {
         // A NULL element of an array is greater than any value, as in keys.
         let field = SortField::new_with_options(data_type.clone(), arrow::compute::SortOptions::default().nulls_last());

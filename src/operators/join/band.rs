@@ -1,7 +1,8 @@
 //! Ordered state for joins whose condition compares the two sides: `a.x BETWEEN b.x - 5 AND b.x + 5`, `a.t >= b.start AND a.t < b.end`, `a.x < b.x`.
 //!
-//! Each row stands for an interval, and rows can only match if theirs overlap. The rows of a key that has many, and is probed often, are kept by the
-//! magnitude of their interval's length and then by its start, so a probe reads few that do not overlap. The whole condition is still evaluated for each candidate.
+//! Each row maps to an interval, and rows can match only if their intervals overlap. The rows of a large, frequently probed key are
+//! indexed by the magnitude of the interval's length, then by its start, so a probe has few false candidates. The full condition is
+//! still evaluated for each candidate.
 
 use crate::state::column::NIL;
 use arrow::array::{ArrayRef, AsArray, Int64Array, RecordBatch};
@@ -14,9 +15,9 @@ use eddyline_types::Result;
 use hashbrown::HashMap;
 use std::collections::BTreeSet;
 
-/// Rows of a key from which order pays.
+/// Minimum number of rows for a key to be indexed.
 const MIN_ROWS: u32 = if cfg!(test) { 2 } else { 64 };
-/// Probes of such a key before its rows are put in order.
+/// Probes of such a key before it is indexed.
 const MIN_PROBES: u8 = 4;
 
 /// The least and the greatest value of a row; `None` if one is NULL, so that it matches nothing.
@@ -25,18 +26,18 @@ pub type Interval = Option<(i64, i64)>;
 /// The key, the bits of the interval's length, its start, and the row.
 type Entry = (u32, u8, i64, u32);
 
-/// One side's rows in order.
+/// The interval index of one join side.
 pub struct Band {
     schema: SchemaRef,
-    /// What the other side's rows must reach, and what they must not begin after.
+    /// Expressions for the lower and upper end of a row's interval.
     ends: [Option<CompiledExpr>; 2],
     entries: BTreeSet<Entry>,
     of_row: HashMap<u32, Entry>,
-    /// Of keys with many rows. At [`MIN_PROBES`] their rows are in order.
+    /// Probe counts of large keys. A key is indexed at [`MIN_PROBES`].
     probes: HashMap<u32, u8>,
 }
 
-/// Integers in the order of the values; values that are close may get the same.
+/// Maps values to integers monotonically. Close values may collide.
 fn ordinals(values: &ArrayRef) -> Result<Int64Array> {
     if !values.data_type().is_floating() && !values.data_type().is_decimal() {
         return Ok(cast(values, &DataType::Int64)?.as_primitive::<Int64Type>().clone());
@@ -79,12 +80,12 @@ impl Band {
         Ok((intervals, errors.is_empty()))
     }
 
-    /// Whether a key's rows are in order.
+    /// Whether a key is indexed.
     pub fn has(&self, slot: u32) -> bool {
         !self.probes.is_empty() && self.probes.get(&slot) == Some(&MIN_PROBES)
     }
 
-    /// Notes a probe of a key with so many rows. Returns whether they are to be added now.
+    /// Counts a probe of a key with `rows` rows. Returns whether the key must be indexed now.
     pub fn note_probe(&mut self, slot: u32, rows: u32) -> bool {
         if rows < MIN_ROWS {
             return false;
@@ -95,7 +96,7 @@ impl Band {
         is_due
     }
 
-    /// Adds a row of a key whose rows are in order.
+    /// Adds a row of an indexed key.
     pub fn add(&mut self, slot: u32, row: u32, interval: Interval) {
         if let Some((low, high)) = interval {
             let length = if high > low { high.abs_diff(low) } else { 0 };
@@ -123,7 +124,7 @@ impl Band {
         }
     }
 
-    /// Keys and rows have new numbers.
+    /// Drops the index after keys and rows were renumbered.
     pub fn clear(&mut self) {
         (self.entries, self.of_row, self.probes) = Default::default();
     }

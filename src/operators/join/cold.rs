@@ -1,7 +1,7 @@
-//! Joins whose state is in memory in part only: the rows of both sides of a key are there together or not at all.
+//! Cache misses and eviction for joins. A key is resident with all rows of both sides, or not at all.
 //!
-//! A chunk with keys that are not there waits until many such rows have come, at the latest until the barrier; then what they need is read at once. What
-//! changed since the last checkpoint is always in memory, for the tables do not have it.
+//! Chunks with non-resident keys are deferred until enough rows accumulate or the barrier arrives, and their keys are then read in one
+//! batch. Changes since the last checkpoint are always resident, because the tables do not have them yet.
 
 use super::{HEADS, HashJoin};
 use crate::StateRequest;
@@ -22,7 +22,7 @@ impl HashJoin {
         self.sides.iter().map(read).collect()
     }
 
-    /// What the first rows were not all of is read when it is needed.
+    /// Ends the initial load. If it was incomplete, keys are read on demand.
     pub(super) fn started(&mut self) -> Result<()> {
         if self.is_part {
             self.loaded = Default::default();
@@ -37,7 +37,7 @@ impl HashJoin {
         Ok(slots)
     }
 
-    /// Asks for both sides' rows of the keys that waiting chunks have and memory has not.
+    /// Requests both sides' rows for the non-resident keys of deferred chunks.
     pub(super) fn ask(&mut self) -> Result<Vec<StateRequest>> {
         let chunks = self.waiting.take();
         let mut unknown = Vec::new();
@@ -50,7 +50,7 @@ impl HashJoin {
             return Ok(Vec::new());
         }
         let columns = self.keys.key_columns(&unknown)?;
-        // One that gets no row is forgotten at the next checkpoint.
+        // A key that gets no rows is removed at the next checkpoint.
         self.vacant.extend(&unknown);
         let request = |side: &super::Side| {
             let (prefixes, _) = sorted(&side.table().codec.encode(&columns, unknown.len())?)?;
@@ -59,7 +59,7 @@ impl HashJoin {
         self.sides.iter().map(request).collect()
     }
 
-    /// Keys without rows are forgotten, at once if that says that they have none.
+    /// Removes keys without rows: at once if all state is resident, otherwise at the next checkpoint.
     pub(super) fn drop_unused_keys(&mut self, slots: impl Iterator<Item = u32>) {
         let mut unused: Vec<u32> = slots.filter(|s| self.keys.record(*s)[HEADS] == 0).collect();
         if !self.known.all() {
@@ -71,7 +71,7 @@ impl HashJoin {
         unused.into_iter().for_each(|slot| self.keys.remove(slot));
     }
 
-    /// The tables have everything: keys without rows need not be known.
+    /// Removes keys without rows once the tables are up to date.
     pub(super) fn drop_vacant_keys(&mut self) {
         let mut vacant = std::mem::take(&mut self.vacant);
         vacant.retain(|slot| self.keys.record(*slot)[HEADS] == 0);
@@ -97,7 +97,7 @@ impl HashJoin {
         Ok(())
     }
 
-    /// Notes rows that came from a table: their match counts follow when both sides are there.
+    /// Remembers loaded rows, whose match counts are computed once both sides are loaded.
     pub(super) fn note_loaded(&mut self, port: usize, numbers: &[u32]) {
         if self.sides[port].matched.is_some() {
             self.loaded[port].extend(numbers.iter().filter(|n| **n != NIL));

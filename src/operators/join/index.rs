@@ -1,6 +1,6 @@
 //! Half of an index join: at each barrier, looks the epoch's rows up in a table. See [`IndexJoinNode`] for how two halves make a join.
 //!
-//! A left join is linear in a right side with unique keys: each left row padded, and for each match the pair less the padded row.
+//! A left join is linear in a right side with unique keys: emit each left row padded, and for each match add the pair and retract the padded row.
 
 use super::pairs::Residual;
 use super::streamed::StreamedTable;
@@ -62,9 +62,9 @@ enum Stored {
 struct Probes {
     rows: Chunk,
     prefixes: BinaryArray,
-    /// Those without NULL in their keys.
+    /// Positions of the rows without a NULL key.
     order: Vec<u32>,
-    /// How many of them were asked for.
+    /// How many of them were looked up.
     asked: usize,
     /// How many rows were padded.
     padded: usize,
@@ -79,7 +79,7 @@ struct Found {
     cursor: (usize, usize),
 }
 
-/// See the module's documentation.
+/// Joins one input's changes with the table that stores the other input.
 pub struct IndexJoin {
     node: IndexJoinNode,
     table: StateTable,

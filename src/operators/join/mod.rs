@@ -1,9 +1,9 @@
 //! Hash join of two changing inputs: inner, left, right, full, semi, anti and mark, with a residual condition.
 //!
-//! For a chunk D of one side against the state S of the other: first D goes into its own side's state, then D x S streams out, a bounded number of pairs a
-//! step; so the output is dA x B + A x dB + dA x dB whatever the order of chunks. One table of keys serves both sides: a chunk's keys
-//! are looked up once, for the insert and for the probe. Reading order: [`side`] (a side's rows), [`pairs`] (candidates and the condition),
-//! [`cold`] (keys that are not in memory), [`band`] (ordered state), [`skew`] (hot keys). A join over shared tables is [`index`].
+//! A chunk is first inserted into its own side's state and then probes the other side, a bounded number of pairs per step.
+//! The output is therefore dA x B + A x dB + dA x dB for any order of chunks. Both sides share one key table, so insert and probe
+//! need one lookup. Reading order: [`side`] (a side's rows), [`pairs`] (candidates and the condition), [`cold`] (non-resident keys),
+//! [`band`] (interval index), [`skew`] (hot keys). A join over shared tables is [`index`].
 //!
 //! Outer sides: a row's match count is the sum of the weights of the rows that match it; while it is not positive, the row is output with NULLs, times its
 //! weight. That is a function of the two states alone, so deltas telescope even when weights are negative for a while. Semi, anti and mark joins put out
@@ -40,7 +40,7 @@ use skew::Skew;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Pairs of one step when only joined rows come out of it.
+/// Pairs per step if only joined rows are emitted.
 const PAIRS: usize = 4096;
 /// Pairs, and rows, of one step when each may also change a padded row.
 const OUTER_PAIRS: usize = 1365;
@@ -57,7 +57,7 @@ struct Pending {
     partial: i64,
 }
 
-/// What is put out of a row besides its pairs, by whether it has any.
+/// When a row is emitted on its own, without a partner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Unpaired {
     /// The row while it matches nothing: outer joins pad it, anti joins keep it.
@@ -68,7 +68,7 @@ enum Unpaired {
     Marked,
 }
 
-/// Rows to be put out: positions in the chunk and numbers in the other side, `NIL` for NULLs.
+/// Output rows as positions in the chunk and row numbers in the other side; `NIL` means NULL padding.
 struct Output {
     own: Vec<u32>,
     other: Vec<u32>,
@@ -89,7 +89,7 @@ impl Output {
         self.weights.push(weight);
     }
 
-    /// A row of which it is known whether it matches.
+    /// Emits the unpaired output of a row whose match status is known.
     fn settled(&mut self, own: u32, other: u32, matches: bool, weight: i64) {
         match self.unpaired {
             Unpaired::Lonely if matches => {}
@@ -123,7 +123,7 @@ enum Phase {
     Checkpoint,
 }
 
-/// See the module's documentation.
+/// The symmetric hash join operator.
 pub struct HashJoin {
     keys: KeyTable,
     sides: [Side; 2],
@@ -131,7 +131,7 @@ pub struct HashJoin {
     null_equal: bool,
     residual: Option<Residual>,
     unpaired: Unpaired,
-    /// Whether pairs are put out.
+    /// Whether matched pairs are emitted.
     paired: bool,
     /// For each output column its side and its position there; side 2 is the mark.
     output: Vec<(usize, usize)>,
@@ -147,9 +147,9 @@ pub struct HashJoin {
     ready: VecDeque<(usize, Chunk)>,
     /// Rows that were read and whose match counts are not known, by side.
     loaded: [Vec<u32>; 2],
-    /// All rows are in memory, whatever they take.
+    /// All rows stay in memory, regardless of size.
     is_whole: bool,
-    /// More rows than were read at the start are in the tables.
+    /// The initial load did not cover the tables.
     is_part: bool,
     /// Keys that may have no rows.
     vacant: Vec<u32>,
@@ -210,7 +210,7 @@ impl HashJoin {
         })
     }
 
-    /// Reads all rows at the start. Then every chunk is done with at once, and the operator must not be told to evict.
+    /// Loads all state at the start, so no chunk is deferred. The caller must not call `evict`.
     pub fn whole(self) -> Self {
         HashJoin { is_whole: true, ..self }
     }
@@ -219,7 +219,7 @@ impl HashJoin {
         self.key_columns[port].iter().map(|c| columns[*c].clone()).collect()
     }
 
-    /// Rows with a NULL key match nothing and are kept nowhere: an outer side's come out padded at once. Returns the other rows.
+    /// Rows with a NULL key never match and are not stored; an outer side emits them padded at once. Returns the other rows.
     fn split_null_keys(&mut self, port: usize, chunk: Chunk) -> Result<Chunk> {
         if self.null_equal {
             return Ok(chunk);
@@ -303,7 +303,7 @@ impl HashJoin {
         Ok(out)
     }
 
-    /// Joined rows, padded rows of the other side whose match count turned, and padded rows of the chunk.
+    /// Joined rows, padded rows of the other side whose match status changed, and padded rows of the chunk.
     fn outer_output(&mut self, pending: &mut Pending, first: usize, pass: Option<&BooleanBuffer>) -> Result<Output> {
         let mut out = Output::new(self.unpaired);
         let (left, right) = self.sides.split_at_mut(1);
@@ -355,7 +355,7 @@ impl HashJoin {
         self.note_added(port, &rows.rows.project(&(0..columns.len()).collect::<Vec<_>>())?, &slots, &numbers, cx)
     }
 
-    /// Follows up on rows that were added to a side: ordered state, and the size of their largest key.
+    /// Updates the band index and the skew detector for rows added to a side.
     fn note_added(&mut self, port: usize, rows: &RecordBatch, slots: &[u32], numbers: &[u32], cx: &mut OpContext) -> Result<()> {
         self.sides[port].put_in_order(rows.columns(), slots, numbers)?;
         let side = &self.sides[port];
@@ -374,7 +374,7 @@ impl HashJoin {
         Ok(if is_complete { Cursor::new(intervals) } else { Cursor::default() })
     }
 
-    /// Match counts of loaded rows: they follow from the two sides.
+    /// Recomputes the match counts of loaded rows from the two sides.
     fn count_matches(&mut self) -> Result<()> {
         for (port, rows) in std::mem::take(&mut self.loaded).into_iter().enumerate() {
             self.count_matches_of(port, &rows)?;
@@ -414,7 +414,7 @@ impl HashJoin {
 }
 
 impl HashJoin {
-    /// Takes a chunk whose keys are known.
+    /// Starts joining a chunk whose keys are resident.
     fn begin(&mut self, port: usize, chunk: Chunk, slots: Vec<u32>, cx: &mut OpContext) -> Result<()> {
         self.known.learn(&slots);
         let mut numbers = Vec::new();
@@ -426,7 +426,7 @@ impl HashJoin {
         Ok(())
     }
 
-    /// What there is to do when all input was joined.
+    /// The next step once all input is joined.
     fn rest(&mut self, cx: &mut OpContext) -> Result<Step> {
         match self.phase {
             Phase::Start => {
@@ -482,7 +482,7 @@ impl Operator for HashJoin {
                 self.drop_unused_keys(cancelled.map(|(_, slot)| *slot));
             }
             if let Some((port, chunk)) = self.ready.pop_front() {
-                // Those that came first: what they needed was read.
+                // The state that the deferred chunks need is loaded.
                 self.count_matches()?;
                 let slots = self.slots(port, &chunk)?;
                 self.begin(port, chunk, slots, cx)?;

@@ -1,4 +1,4 @@
-//! Candidate pairs: rows of one side with the rows of the other that have their key, walked in bounded batches, and the residual condition over them.
+//! Enumerates candidate pairs with equal join keys in bounded batches, and evaluates the residual predicate on them.
 
 use super::band::Interval;
 use super::side::Side;
@@ -12,16 +12,16 @@ use eddyline_protocol::Expr;
 use eddyline_types::{Error, Result};
 use std::sync::Arc;
 
-/// Where a walk over rows and their candidates stands.
+/// A resumable position among probe rows and their candidates.
 #[derive(Debug, Default)]
 pub struct Cursor {
-    /// The row being walked.
+    /// The current probe row.
     pub row: usize,
     /// Its next candidate, once it was begun.
     at: Option<u32>,
-    /// Its remaining candidates, if they come from ordered state.
+    /// Its remaining candidates, if they come from the band index.
     queued: Vec<u32>,
-    /// Of each row; empty unless ordered state is to be used.
+    /// The interval of each probe row; empty unless the band index is used.
     intervals: Vec<Interval>,
 }
 
@@ -31,7 +31,7 @@ impl Cursor {
         Cursor { intervals, ..Cursor::default() }
     }
 
-    /// The first row of the chain to walk, after queueing what ordered state gives instead.
+    /// Returns the head of the row chain to scan, or queues the band index's candidates instead.
     fn begin(&mut self, slot: u32, keys: &KeyTable, other: &Side) -> u32 {
         match (self.intervals.get(self.row), &other.band) {
             (Some(interval), Some(band)) if band.has(slot) => {
@@ -82,7 +82,7 @@ impl Pairs {
     }
 }
 
-/// The condition beyond equal keys, over the columns that it needs.
+/// The non-equality part of the join condition, compiled over only the columns that it reads.
 pub struct Residual {
     expr: CompiledExpr,
     /// For error records.

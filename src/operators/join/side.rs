@@ -17,24 +17,23 @@ use eddyline_protocol::TableWrite;
 use eddyline_protocol::plan::JoinSide;
 use eddyline_types::{Error, Result};
 
-/// See the module's documentation.
+/// The resident rows of one join input.
 pub struct Side {
     table: StateTable,
     key_columns: Vec<usize>,
-    /// The rows.
     pub rows: RowArena,
     /// The next row with the same join key.
     pub next: Vec<u32>,
     unique: Option<Unique>,
     /// For each row, the sum of the weights of the rows that it matches; only where unmatched rows are padded.
     pub matched: Option<Vec<i64>>,
-    /// The rows of large keys in order, if the condition compares the sides.
+    /// The interval index of large keys, if the condition compares the sides.
     pub band: Option<Band>,
-    /// Half of the key record's heads word that is this side's: 0 or 32.
+    /// Bit offset of this side's half of the `HEADS` word: 0 or 32.
     shift: u32,
 }
 
-/// What it takes to find and unlink a row.
+/// An index by whole-row hash, with back links for removal.
 #[derive(Default)]
 struct Unique {
     index: HashIndex,
@@ -65,7 +64,6 @@ impl Side {
         })
     }
 
-    /// The table that it is kept in.
     pub fn table(&self) -> &StateTable {
         &self.table
     }
@@ -88,7 +86,7 @@ impl Side {
         std::iter::successors(linked(self.head(record)), move |row| linked(self.next[*row as usize]))
     }
 
-    /// Puts the rows of a key in order, if a probe makes that worth it. Returns whether they are.
+    /// Counts a probe and indexes the key if it has become hot. Returns whether the key is in the band index.
     pub fn note_probe(&mut self, slot: u32, record: &[u64]) -> Result<bool> {
         let count = self.count(record);
         if self.band.as_mut().is_some_and(|band| band.note_probe(slot, count)) {
@@ -99,7 +97,7 @@ impl Side {
         Ok(self.band.as_ref().is_some_and(|band| band.has(slot)))
     }
 
-    /// Adds those of these rows to the band whose keys it has.
+    /// Adds rows to the band index if their keys are indexed.
     pub fn put_in_order(&mut self, columns: &[ArrayRef], slots: &[u32], numbers: &[u32]) -> Result<()> {
         let Some(band) = self.band.as_mut().filter(|band| slots.iter().any(|slot| band.has(*slot))) else { return Ok(()) };
         for ((slot, row), interval) in slots.iter().zip(numbers).zip(band.intervals(columns, false)?.0) {
@@ -214,8 +212,8 @@ impl Side {
         }
     }
 
-    /// Keeps the rows of these keys and gives the memory of all others back. The keys will have the numbers 0, 1, ... in this order; returns the first row of
-    /// each. Only when nothing has changed since the last checkpoint.
+    /// Evicts all rows except those of the `kept` keys, which are renumbered 0, 1, ... in order. Returns the first row of each key.
+    /// Requires that nothing has changed since the last checkpoint.
     pub fn keep(&mut self, keys: &KeyTable, kept: &[u32]) -> Result<Vec<u32>> {
         let (mut rows, mut heads, mut next, mut slots) = (Vec::new(), Vec::with_capacity(kept.len()), Vec::new(), Vec::new());
         for (number, slot) in kept.iter().enumerate() {

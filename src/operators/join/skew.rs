@@ -1,7 +1,7 @@
-//! Keys that cost a join far more than others: one with very many rows, or one whose rows multiply.
+//! Detects hot join keys: those with very many rows or a very large fan-out.
 //!
-//! Such a key is named in an error record. Its rows are in memory together, and so is an epoch's output until it is stored. When that is about to take the
-//! process past its memory limit, the job fails and is quarantined, so that the others go on.
+//! A hot key is reported in an error record. All its rows must fit in memory, and so must an epoch's output until it is stored.
+//! If that is about to exceed the memory limit, the job fails and is quarantined so that other jobs keep running.
 
 use crate::{OpContext, row_errors};
 use arrow::array::RecordBatch;
@@ -14,15 +14,15 @@ const KEY_ROWS: u64 = 1 << 18;
 /// Output rows of an epoch at which they are first reported, if they are also this many times its input.
 const OUTPUT_ROWS: u64 = 1 << 20;
 const FANOUT: u64 = 64;
-/// The least that an output row takes until it is stored.
+/// A lower bound for the memory of a buffered output row.
 const OUTPUT_ROW_BYTES: u64 = 32;
 
-/// See the module's documentation.
+/// Tracks key sizes and the fan-out of the current epoch.
 #[derive(Default)]
 pub struct Skew {
     /// The sizes last reported: of a key, and of an epoch's output.
     reported: [u64; 2],
-    /// Of this epoch.
+    /// Counted per epoch.
     input_rows: u64,
     output_rows: u64,
 }

@@ -1,6 +1,6 @@
-//! The streamed input of an index join as it was before an epoch, from another job's table as it is after.
+//! Reconstructs the streamed input of an index join as of the start of an epoch, from another job's table as of its end.
 //!
-//! A backfill emits a table in key order, so what it has emitted of a vnode is the table up to the greatest key seen. The epoch's changes are then taken back.
+//! A backfill emits in key order, so each vnode was streamed up to the greatest key seen. The epoch's changes are then undone.
 
 use crate::state::net::Net;
 use crate::state::write::StateTable;
@@ -13,7 +13,7 @@ use eddyline_types::{Chunk, Error, Result, TableId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// See the module's documentation.
+/// Tracks which rows of a shared table the join has received.
 pub struct StreamedTable {
     /// Gives streamed rows their keys in the table.
     keys: StateTable,
@@ -22,7 +22,7 @@ pub struct StreamedTable {
     positions: BTreeMap<u16, Vec<u8>>,
     unsaved: BTreeSet<u16>,
     changes: Vec<Chunk>,
-    /// What the changes come to, while the barrier is worked on.
+    /// The consolidated changes, while the barrier is processed.
     net: Option<Net>,
 }
 

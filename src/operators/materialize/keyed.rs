@@ -1,7 +1,7 @@
 //! Keyed: the plan proves that at most one row per key is left when an epoch is consolidated.
 //!
-//! Chunks pass through at once and are kept until the barrier; then the epoch's deltas are put in key order, and what is left of each key is
-//! written: the new row, a tombstone, or nothing. More than one row left is a broken plan and fails the job. Needs no state: the deltas say what changed.
+//! Chunks are forwarded at once and buffered until the barrier. They are then consolidated, and each key gets a new row, a tombstone or
+//! no write. Several rows for one key mean a planner bug and fail the job. No stored state is read.
 
 use crate::state::net::{Left, Net};
 use crate::state::write::StateTable;
@@ -12,10 +12,10 @@ use eddyline_protocol::TableWrite;
 use eddyline_protocol::{Barrier, BarrierKind, TableDesc};
 use eddyline_types::{Chunk, Error, Result};
 
-/// Rows kept before they are consolidated within an epoch, so that memory follows changed keys and not changes.
+/// Buffered rows that trigger consolidation within an epoch, so that memory is proportional to the number of changed keys.
 const CONSOLIDATE_ROWS: usize = 1 << 20;
 
-/// See the module's documentation.
+/// Materializes a stream with a unique key.
 pub struct Keyed {
     table: StateTable,
     pending: Option<Chunk>,
@@ -41,7 +41,7 @@ impl Keyed {
         let batch = compute::take_record_batch(net.rows.batch(), &picks)?;
         let chunk = Chunk::compacted(batch, net.order.iter().map(|l| l.weight).collect())?;
         self.epoch_rows = chunk.num_rows();
-        // What does not shrink is consolidated less often.
+        // Back off if consolidation removed few rows.
         self.limit = (self.epoch_rows * 2).max(CONSOLIDATE_ROWS);
         self.epoch.push(chunk);
         Ok(())

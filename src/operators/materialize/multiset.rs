@@ -23,7 +23,7 @@ const PERSISTED: u64 = 2;
 /// The record is in use.
 const USED: u64 = 4;
 
-/// See the module's documentation.
+/// Materializes a stream that may have duplicate rows.
 pub struct Multiset {
     table: StateTable,
     rows: KeyTable,

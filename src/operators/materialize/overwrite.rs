@@ -1,8 +1,7 @@
 //! Overwrite: a base table. A new row replaces an older one with its key; a delete removes whatever row has the key; a delete of a missing key is ignored.
 //!
-//! Rows of one chunk are applied in order, chunks in order of arrival: that is the order of the statements. Every change goes downstream at once as a
-//! consistent -old +new, and the barrier writes what differs from the epoch's start. For that the rows are in memory, or a part of them: then those of a
-//! chunk's other keys are read before it is applied.
+//! Rows are applied in arrival order, which is statement order. Each change is forwarded at once as -old +new, and the barrier writes the
+//! epoch's net change. This needs the old rows, so a chunk's non-resident keys are read before it is applied.
 //!
 //! A row from a connector may also be partial or stand for TRUNCATE: see [`action`].
 
@@ -28,33 +27,33 @@ const STATE: usize = 2;
 const KNOWN: u64 = 1;
 /// Rows of one output chunk.
 const OUTPUT_ROWS: usize = 4096;
-/// Rows read when the shard starts: a table of no more is all in memory.
+/// Rows read when the shard starts. A table up to this size is fully resident.
 const FIRST_ROWS: usize = 1 << 16;
 
-/// How far a TRUNCATE is.
+/// The progress of a TRUNCATE.
 enum Truncation {
     /// The rows that are not in memory are read, after this table key.
     Reading(Option<Vec<u8>>),
-    /// These rows are left.
+    /// Rows still to delete.
     Deleting(Vec<u32>),
 }
 
-/// See the module's documentation.
+/// Materializes a base table with upsert semantics.
 pub struct Overwrite {
     table: StateTable,
     keys: KeyTable,
     rows: RowArena,
     key_columns: Vec<usize>,
-    /// To be applied when its keys are known.
+    /// Applied once its keys are resident.
     input: Option<Chunk>,
-    /// What follows it in its chunk, from a TRUNCATE on.
+    /// The remainder of the input chunk, starting at a TRUNCATE.
     rest: Option<Chunk>,
     truncation: Option<Truncation>,
     partial: Option<PartialRows>,
     output: VecDeque<Chunk>,
     /// Keys that lost their row in this epoch.
     vacant: Vec<u32>,
-    /// All rows of the table are in memory: a new key has none.
+    /// All rows of the table are in memory, so a miss needs no read.
     resident: bool,
     barriers: u64,
     loaded: bool,
@@ -81,7 +80,7 @@ impl Overwrite {
         })
     }
 
-    /// Lets it take partial rows.
+    /// Enables the completion of partial rows.
     pub fn completing(self, partial: Option<PartialRows>) -> Self {
         Overwrite { partial, ..self }
     }
@@ -121,7 +120,7 @@ impl Overwrite {
         Ok(None)
     }
 
-    /// Takes a page of the table for a TRUNCATE. What is known of a key is newer.
+    /// Loads a page for a TRUNCATE. Resident keys are skipped, because their state is newer.
     fn load_unknown(&mut self, page: StateRows) -> Result<()> {
         let last_key = page.keys.as_ref().and_then(|keys| keys.iter().next_back().flatten());
         self.truncation = Some(Truncation::Reading(last_key.map(<[u8]>::to_vec)));
@@ -164,7 +163,7 @@ impl Overwrite {
         Ok(slots)
     }
 
-    /// Asks for the rows of a chunk's keys that are not known.
+    /// Requests the rows of a chunk's non-resident keys.
     fn ask(&mut self, chunk: &Chunk) -> Result<Option<StateRequest>> {
         if self.resident {
             return Ok(None);
@@ -248,7 +247,7 @@ impl Overwrite {
         Ok(())
     }
 
-    /// Takes rows that are in the table.
+    /// Loads stored rows.
     fn load(&mut self, rows: &StateRows) -> Result<()> {
         let count = rows.rows.num_rows();
         let slots = self.slots(rows.rows.columns(), count)?;

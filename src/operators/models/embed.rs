@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// Texts that are in memory while they wait for the endpoint. The others are read back from their table.
+/// Limit on texts held in memory while awaiting the endpoint. The others are read back from their table.
 const MAX_ASKED: usize = 2048;
 const MAX_ASKED_BYTES: usize = 16 << 20;
 
@@ -48,13 +48,13 @@ enum Phase {
     Done,
 }
 
-/// See the module's documentation.
+/// Appends the embedding of a text column, computed asynchronously.
 pub struct Embed {
     text: usize,
     contents: StateTable,
     waiting: StateTable,
     queue: Arc<EmbeddingQueue>,
-    /// Of the input and the output.
+    /// The input and output schemas.
     schemas: [SchemaRef; 2],
     input: Vec<Chunk>,
     epoch: i64,
@@ -62,12 +62,12 @@ pub struct Embed {
     digests: Vec<Option<Digest>>,
     touched: BTreeMap<Digest, Content>,
     phase: Phase,
-    /// Texts that the endpoint's task has, with their sizes.
+    /// Texts in flight, with their sizes.
     asked: HashMap<Digest, usize>,
     asked_bytes: usize,
-    /// Where the pass over the waiting changes is, while one is under way.
+    /// The position of the running backlog scan.
     backlog: Option<Bound<Vec<u8>>>,
-    /// A text has found no room in memory since that pass began.
+    /// A text exceeded the in-flight limit since that scan began.
     needs_pass: bool,
     output: VecDeque<Chunk>,
 }
@@ -132,7 +132,7 @@ impl Embed {
         self.queue.ask(new);
     }
 
-    /// Joins what is stored of the epoch's texts with its changes and answers, and stores the result.
+    /// Merges the epoch's changes and responses into the stored state of their texts.
     fn update_contents(&mut self, stored: &RecordBatch, cx: &mut OpContext) -> Result<()> {
         for row in 0..stored.num_rows() {
             let Some(content) = self.touched.get_mut(&digest_at(stored, row)?) else { continue };

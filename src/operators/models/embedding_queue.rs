@@ -1,4 +1,4 @@
-//! What an [`super::embed::Embed`] operator shares with the task that asks the endpoint for it.
+//! The queue between an [`super::embed::Embed`] operator and the task that calls the endpoint.
 
 use eddyline_types::Result;
 use std::collections::VecDeque;
@@ -8,7 +8,7 @@ use std::task::{Context, Poll, Waker};
 /// The SHA-256 of a text.
 pub type Digest = [u8; 32];
 
-/// See the module's documentation.
+/// Pending embedding requests and their responses.
 #[derive(Debug, Default)]
 pub struct EmbeddingQueue(Mutex<Shared>);
 
@@ -26,7 +26,7 @@ impl EmbeddingQueue {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Lets the operator ask for texts from now on.
+    /// Allows the operator to submit requests.
     pub fn open(&self) {
         self.shared().is_open = true;
     }
@@ -62,12 +62,12 @@ impl EmbeddingQueue {
         }
     }
 
-    /// Gives vectors, or the reasons why texts will never have one. The next barrier takes them.
+    /// Delivers vectors or permanent errors. The operator applies them at the next barrier.
     pub fn answer(&self, answers: impl IntoIterator<Item = (Digest, Result<Vec<f32>>)>) {
         self.shared().answers.extend(answers);
     }
 
-    /// Why the endpoint gives no answers at the moment.
+    /// The reason why the endpoint is currently unavailable.
     pub fn outage(&self) -> Option<String> {
         self.shared().outage.clone()
     }

@@ -16,7 +16,7 @@ use eddyline_types::{Chunk, Error, Result};
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
-/// See the module's documentation.
+/// Turns a change stream into row versions with validity periods.
 pub struct History {
     key: Vec<usize>,
     state: StateTable,
@@ -26,7 +26,7 @@ pub struct History {
     input: Vec<Chunk>,
     /// The changes of the epoch that is being closed.
     closing: Option<Net>,
-    /// Those of them, by position in their order, whose state is asked for.
+    /// The range of those changes whose state is being read.
     piece: std::ops::Range<usize>,
     /// The time of the last epoch, in microseconds.
     now: i64,

@@ -11,18 +11,18 @@ use eddyline_types::{KeyCodec, KeyField, Result};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// See the module's documentation.
+/// Finds the closest right row for each left row of a partition.
 pub struct Matcher {
     node: AsOfNode,
     /// `true` in key encoding.
     left: Vec<u8>,
 }
 
-/// Left rows that come and go, with the columns of their matches.
+/// Inserted and retracted left rows, with the columns of their matches.
 pub struct MatchedRows {
     /// Numbers in the arena.
     pub rows: Vec<u32>,
-    /// How often each comes or goes.
+    /// The signed weight of each row.
     pub weights: Vec<i64>,
     /// NULL where nothing matches.
     pub values: Vec<ArrayRef>,

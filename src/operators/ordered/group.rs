@@ -17,7 +17,7 @@ use std::sync::Arc;
 /// The value of each call: arrays of one row.
 type Values = Vec<ArrayRef>;
 
-/// The calls, and what they gave last.
+/// The calls and their last emitted results.
 pub struct Groups {
     calls: Vec<(CompiledAggregate, String)>,
     /// By slot; `None`: not computed since the start.
@@ -25,19 +25,19 @@ pub struct Groups {
     global: Option<Global>,
 }
 
-/// Without group columns there is always one row: whether it was given must be known after a restart.
+/// A global aggregate always has one row. Whether it was emitted must survive a restart.
 struct Global {
     table: StateTable,
     emitted: bool,
     persisted: bool,
 }
 
-/// Groups that change: their slots and values, first those that go.
+/// The slots and values of changed groups.
 #[derive(Default)]
 pub struct Deltas {
-    /// Which group each row is of.
+    /// The group of each row.
     pub slots: Vec<u32>,
-    /// How often each comes or goes.
+    /// The signed weight of each row.
     pub weights: Vec<i64>,
     values: Vec<Values>,
 }
@@ -71,24 +71,24 @@ impl Groups {
         Ok(Groups { calls: calls.collect::<Result<_>>()?, last: Vec::new(), global })
     }
 
-    /// The table that tells whether the one row was given.
+    /// The table that records whether the global row was emitted.
     pub fn table(&self) -> Option<TableId> {
         self.global.as_ref().map(|g| g.table.desc.id)
     }
 
-    /// It has a row: the one row was given.
+    /// Restores the fact that the global row was emitted.
     pub fn load(&mut self) {
         if let Some(global) = &mut self.global {
             (global.emitted, global.persisted) = (true, true);
         }
     }
 
-    /// Whether the one row is to be given although nothing has changed.
+    /// Whether the global row must be emitted even without input.
     pub fn is_owed(&self) -> bool {
         self.global.as_ref().is_some_and(|g| !g.emitted)
     }
 
-    /// Slots have other numbers now: what groups gave is computed again.
+    /// Drops cached results after slots were renumbered.
     pub fn renumbered(&mut self) {
         self.last = Vec::new();
     }
@@ -120,7 +120,7 @@ impl Groups {
         self.calls.iter().map(value).collect()
     }
 
-    /// What the group showed before the epoch; to be called before the epoch's change is applied.
+    /// The group's result before the epoch. Call this before applying the epoch's change.
     pub fn before(&mut self, partitions: &Partitions, slot: u32) -> Result<Option<Values>> {
         if !self.exists(partitions, slot) {
             return Ok(None);
@@ -131,7 +131,7 @@ impl Groups {
         }
     }
 
-    /// Compares with what it shows now.
+    /// Recomputes the group's result and records the difference.
     pub fn after(
         &mut self,
         partitions: &Partitions,
@@ -163,7 +163,7 @@ impl Groups {
         Ok(())
     }
 
-    /// Remembers that the one row was given.
+    /// Persists that the global row was emitted.
     pub fn checkpoint(&mut self) -> Result<Option<TableWrite>> {
         match &mut self.global {
             Some(global) if global.emitted && !global.persisted => {

@@ -1,7 +1,7 @@
 //! Operators over rows in order: top-N, window functions, aggregates that need all rows of a group.
 //!
-//! Rows are kept by partition, each partition in order (reading order: [`rows`], [`top`], [`window`], [`running`], [`group`], [`as_of`]). An epoch's deltas are consolidated at its barrier; then
-//! every partition that they touch is looked at before and after, and the difference is emitted.
+//! Rows are kept sorted within partitions. An epoch's deltas are consolidated at its barrier. Each affected partition is evaluated before
+//! and after the change, and the difference is emitted. Reading order: [`rows`], [`top`], [`window`], [`running`], [`group`], [`as_of`].
 //!
 //! Invariant: at every barrier the sum of all that was emitted is the function's result over the sum of all input.
 
@@ -23,7 +23,7 @@ use eddyline_types::{Chunk, Error, Result, TableId};
 use rows::{Change, Partitions};
 use std::collections::VecDeque;
 
-/// Rows that are looked at in one step, if partitions are small.
+/// Rows processed per step, if partitions are small.
 const STEP_ROWS: usize = 8192;
 /// Rows of an output chunk.
 const OUTPUT_ROWS: usize = 4096;
@@ -36,7 +36,7 @@ enum Shape {
 }
 
 impl Shape {
-    /// Forgets what it remembers of partitions: they have other numbers or rows now.
+    /// Drops cached per-partition state after partitions were renumbered or lost rows.
     fn renumbered(&mut self) {
         match self {
             Shape::Groups(groups) => groups.renumbered(),
@@ -51,7 +51,7 @@ enum Phase {
     Start,
     Loading,
     Input,
-    /// A barrier came: what the epoch's rows need is read.
+    /// A barrier arrived, and the affected partitions are being loaded.
     Closing {
         checkpoint: bool,
     },
@@ -61,7 +61,7 @@ enum Phase {
     },
 }
 
-/// See the module's documentation.
+/// Maintains a function over sorted partitions.
 pub struct Ordered {
     partitions: Partitions,
     shape: Shape,
@@ -70,7 +70,7 @@ pub struct Ordered {
     changes: Vec<Change>,
     output: VecDeque<Chunk>,
     phase: Phase,
-    /// More rows than were read at the start are in the table.
+    /// The initial load did not cover the table.
     is_part: bool,
 }
 
@@ -107,7 +107,7 @@ impl Ordered {
         Ok(Self::new(partitions, Shape::Groups(group::Groups::new(node, input, tables)?), output))
     }
 
-    /// Applies changes from `next` on, as many as are worth a step, and queues what they do to the output.
+    /// Applies one step's share of the changes, starting at `next`, and queues the output.
     fn advance(&mut self, mut next: usize, cx: &mut OpContext) -> Result<usize> {
         let partitions = &mut self.partitions;
         match &mut self.shape {

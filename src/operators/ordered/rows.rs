@@ -18,18 +18,18 @@ use std::sync::Arc;
 
 /// Word of a partition's record: 1 while it is in use.
 const USED: usize = 1;
-/// Rows that are read when the shard starts: a table of no more is all in memory.
+/// Rows read when the shard starts. A table up to this size is fully resident.
 const FIRST_ROWS: usize = 1 << 16;
 /// Rows that are gathered and stored at a time: they stay in the cache between the two copies.
 const INSERTED_ROWS: usize = 2048;
 
-/// What a row is ordered by: its table key, of which the first `peers` bytes are the same in rows that the order does not tell apart.
+/// A row's table key. Peers, which tie under ORDER BY, share its first `peers` bytes.
 struct SortKey {
     bytes: Box<[u8]>,
     peers: u32,
 }
 
-/// See the module's documentation.
+/// The resident partitions of an ordered operator.
 pub struct Partitions {
     table: StateTable,
     input: SchemaRef,
@@ -42,42 +42,40 @@ pub struct Partitions {
     lists: Vec<Vec<u32>>,
     rows: RowArena,
     keys: Vec<Option<SortKey>>,
-    /// Rows that left since the last checkpoint: their keys are not needed after it.
+    /// Rows removed since the last checkpoint. Their keys are freed at the next one.
     left: Vec<u32>,
     /// Partitions that may be empty.
     vacant: Vec<u32>,
     known: Known,
 }
 
-/// How far around a change a partition is looked at.
+/// How much of a partition is recomputed around a change.
 #[derive(Clone, Copy, Debug)]
 pub struct Reach {
     /// Rows on each side; `None`: all.
     pub margin: Option<usize>,
     /// Peers of changed rows count as changed.
     pub peers: bool,
-    /// All rows behind the change.
+    /// All rows after the change.
     pub to_end: bool,
 }
 
-/// What an epoch does to one partition.
+/// An epoch's net change to one partition.
 pub struct Change {
-    /// Which one.
+    /// The partition's slot.
     pub slot: u32,
     added: Vec<u32>,
-    /// Rows with their new weights; 0: they leave.
+    /// Rows with their new weights; 0 removes the row.
     weights: Vec<(u32, i64)>,
 }
 
 impl Change {
-    /// The rows that are new.
     pub fn added(&self) -> &[u32] {
         &self.added
     }
 }
 
 impl Partitions {
-    /// No rows yet.
     pub fn new(node: &OrderedRows, input: &SchemaRef, desc: TableDesc) -> Result<Self> {
         let types: Vec<DataType> = node.partition.iter().map(|c| input.field(*c).data_type().clone()).collect();
         let first = &desc.key[..node.peers];
@@ -112,7 +110,7 @@ impl Partitions {
         }
     }
 
-    /// Asks for the partitions of new rows that are not in memory.
+    /// Requests the non-resident partitions of the epoch's rows.
     pub fn ask(&mut self, epoch: &[Chunk]) -> Result<Option<StateRequest>> {
         if self.known.all() {
             return Ok(None);
@@ -126,12 +124,12 @@ impl Partitions {
             return Ok(None);
         }
         let (prefixes, _) = sorted(&self.table.codec.encode(&self.slots.key_columns(&unknown)?, unknown.len())?)?;
-        // They may have no rows, and get none.
+        // These partitions may stay empty.
         self.vacant.extend(unknown);
         Ok(Some(StateRequest::Prefixes { table: self.table.desc.id, prefixes }))
     }
 
-    /// Forgets partitions, those first that changed longest ago, until about `room` are left. Only when nothing has changed since the last checkpoint.
+    /// Evicts the least recently changed partitions until about `room` remain. Requires that nothing has changed since the last checkpoint.
     pub fn keep(&mut self, room: usize) -> Result<()> {
         if self.partition.is_empty() {
             return Ok(());
@@ -167,7 +165,7 @@ impl Partitions {
         Ok(self.known.all())
     }
 
-    /// For each partition, the bytes at the start of its rows' keys that are the same in all.
+    /// For each partition, the length of the key prefix that its rows share.
     pub fn prefix_lengths(&self, slots: &[u32]) -> Result<Vec<usize>> {
         let prefixes = self.table.codec.encode(&self.slots.key_columns(slots)?, slots.len())?;
         Ok(prefixes.offsets().lengths().collect())
@@ -188,18 +186,18 @@ impl Partitions {
         self.slots.key_columns(slots)
     }
 
-    /// A change of nothing, for the only partition that there is without partition columns.
+    /// An empty change to the single partition of an operator without partition columns.
     pub fn unchanged(&mut self) -> Result<Change> {
         let slot = self.slots_of(&[], 1)?[0];
         Ok(Change { slot, added: Vec::new(), weights: Vec::new() })
     }
 
-    /// How often a row is there.
+    /// The multiplicity of a row.
     pub fn weight(&self, row: u32) -> i64 {
         self.rows.weight(row)
     }
 
-    /// Whether the order does not tell two rows apart.
+    /// Whether two rows tie under ORDER BY.
     pub fn are_peers(&self, a: u32, b: u32) -> bool {
         let part = |row: u32| self.key(row).map(|k| &k.bytes[..k.peers as usize]);
         part(a) == part(b)
@@ -262,7 +260,7 @@ impl Partitions {
         list.binary_search_by(|row| self.bytes(*row).cmp(key)).ok().map(|i| list[i])
     }
 
-    /// What an epoch's deltas do, partition by partition. Nothing is applied yet.
+    /// Consolidates an epoch's deltas by partition, without applying them.
     pub fn changes(&mut self, epoch: Vec<Chunk>) -> Result<Vec<Change>> {
         if epoch.is_empty() {
             return Ok(Vec::new());
@@ -271,7 +269,7 @@ impl Partitions {
         let picks = UInt32Array::from_iter_values(order.iter().map(|l| l.row));
         let partition = self.partition.iter().map(|c| compute::take(rows.column(*c), &picks, None)).collect::<Result<Vec<_>, _>>()?;
         let slots = self.slots_of_keys(&partition, order.len())?;
-        // Positions, among those that are left, of rows that are new.
+        // New rows, by position among the consolidated rows.
         let mut fresh: Vec<(usize, u32, i64)> = Vec::new();
         let key = |i: usize| keys.value(order[i].row as usize);
         let mut changes: Vec<Change> = Vec::new();
@@ -282,7 +280,7 @@ impl Partitions {
             let change = changes.last_mut().expect("one was pushed");
             let stored = self.find(*slot, keys.value(*row as usize));
             match stored {
-                // Equal keys are equal rows here, but for signs of zero.
+                // Equal keys imply equal rows here, except for the sign of zero.
                 Some(old) if self.repeats => match change.weights.last_mut().filter(|(r, _)| *repeats && *r == old) {
                     Some((_, sum)) => *sum += weight,
                     None => change.weights.push((old, self.rows.weight(old) + weight)),
@@ -321,7 +319,7 @@ impl Partitions {
         let (mut changes, mut winners) = (Vec::new(), Vec::new());
         for run in key_order(&keys).rows.chunk_by(|a, b| slots[*a as usize] == slots[*b as usize]) {
             let (slot, before) = (slots[run[0] as usize], winners.len());
-            // The n-th new row is among the first if it comes before the stored row that it would push out.
+            // The n-th new row qualifies if it sorts before the stored row that it would displace.
             let list = &self.lists[slot as usize];
             let wins = |(row, last): &(&u32, usize)| list.get(*last).is_none_or(|last| keys.value(**row as usize) < self.bytes(*last));
             winners.extend(run.iter().zip((0..limit).rev()).take_while(wins).map(|(row, _)| *row as usize));
@@ -340,7 +338,7 @@ impl Partitions {
         Ok(changes)
     }
 
-    /// The part of a partition's list that a change touches. To be asked before and after the change is applied: the rows beyond are the same.
+    /// The range of a partition that a change affects. Called before and after applying it; rows outside the range are identical.
     pub fn around(&self, change: &Change, reach: Reach) -> Range<usize> {
         let list = &self.lists[change.slot as usize];
         let Some(margin) = reach.margin else { return 0..list.len() };
@@ -366,7 +364,7 @@ impl Partitions {
         start..end
     }
 
-    /// Rows that a change adds and removes, each with the difference of its weight. To be asked before it is applied.
+    /// The rows of a change with their weight deltas. Call this before applying it.
     pub fn deltas<'a>(&'a self, change: &'a Change) -> impl Iterator<Item = (u32, i64)> + 'a {
         let added = change.added.iter().map(|row| (*row, self.rows.weight(*row)));
         added.chain(change.weights.iter().map(|(row, weight)| (*row, weight - self.rows.weight(*row))))
@@ -377,10 +375,10 @@ impl Partitions {
         change.weights.iter().filter(|(_, weight)| *weight == 0).count()
     }
 
-    /// Brings a partition's rows to what the epoch leaves.
+    /// Applies a change to its partition.
     pub fn apply(&mut self, change: &Change) -> Result<()> {
         let mut list = std::mem::take(&mut self.lists[change.slot as usize]);
-        // One by one while that moves less than a pass over all.
+        // For few changes, individual edits move less memory than a full pass.
         let few = (change.added.len() + change.weights.len()) * 16 < list.len();
         for (row, weight) in &change.weights {
             if *weight < 0 {
@@ -412,7 +410,7 @@ impl Partitions {
         Ok(())
     }
 
-    /// Forgets all rows of a partition from a position on.
+    /// Removes a partition's rows from position `len` on.
     pub fn truncate(&mut self, slot: u32, len: usize) {
         for row in self.lists[slot as usize].drain(len..) {
             self.rows.set_weight(row, 0);
@@ -420,7 +418,7 @@ impl Partitions {
         }
     }
 
-    /// Takes rows of the table.
+    /// Loads stored rows.
     pub fn load(&mut self, batch: &arrow::array::RecordBatch) -> Result<()> {
         let (columns, weights) = split_weights(batch)?;
         let keys = self.table.keys(&columns, weights.len())?;

@@ -1,4 +1,4 @@
-//! Window values that follow from the rows up to their own. They go on from a saved state at most [`STRIDE`] rows before, so a change costs what it changes.
+//! Cumulative window functions. They resume from a state saved at most [`STRIDE`] rows earlier, so cost is proportional to the changed output.
 
 use super::rows::{Change, Partitions};
 use arrow::array::{Array, ArrayRef, AsArray, Decimal128Array, Float64Array, Int64Array};
@@ -29,7 +29,7 @@ enum Numbers {
     Int(Int64Array),
     Decimal(Decimal128Array),
     Float(Float64Array),
-    /// Only whether there is one is of interest.
+    /// Only nullness matters.
     Any(ArrayRef),
 }
 
@@ -48,7 +48,7 @@ impl Numbers {
         let (mut count, mut sum) = (0, 0i128);
         for (i, weight) in weights.iter().enumerate() {
             match self.get(i) {
-                // What doubles come to depends on their order.
+                // Floating-point sums depend on order.
                 Some(Number::Float(_)) => return true,
                 Some(Number::Int(v)) => (count, sum) = (count + weight, sum.saturating_add(v.saturating_mul((*weight).into()))),
                 None => {}
@@ -67,7 +67,7 @@ impl Numbers {
     }
 }
 
-/// What a call has made of the rows so far.
+/// A call's accumulator over the rows so far.
 #[derive(Clone, Copy, Debug, Default)]
 struct Folded {
     count: i64,
@@ -108,7 +108,6 @@ impl Folded {
     }
 }
 
-/// One call.
 #[derive(Clone, Copy)]
 struct Call {
     is: Running,
@@ -116,7 +115,7 @@ struct Call {
     column: Option<usize>,
 }
 
-/// What is known at a place in a partition.
+/// The accumulated state at a position in a partition.
 #[derive(Clone, Default)]
 pub struct State {
     /// Rows before it.
@@ -131,11 +130,11 @@ pub struct State {
     totals: Option<Vec<Folded>>,
 }
 
-/// All such calls of an operator.
+/// The cumulative calls of an operator.
 #[derive(Default)]
 pub struct Calls {
     calls: Vec<Call>,
-    /// Of long partitions, by the number of entries before.
+    /// Saved states of long partitions, by slot and position.
     saved: HashMap<u32, BTreeMap<usize, State>>,
 }
 
@@ -143,7 +142,7 @@ pub struct Calls {
 pub type Values = Vec<Vec<Option<Number>>>;
 
 impl Calls {
-    /// Those among the calls that are of this kind.
+    /// Selects the cumulative calls.
     pub fn of<'a>(calls: impl Iterator<Item = &'a CompiledWindow>) -> Self {
         let call = |call: &CompiledWindow| {
             let is = call.running()?;
@@ -167,12 +166,12 @@ impl Calls {
         self.calls.iter().any(|c| c.is.until == Until::Peers || matches!(c.is.what, Fold::Rank | Fold::DenseRank))
     }
 
-    /// Rows around a change that are always looked at.
+    /// Rows around a change that are always recomputed.
     pub fn margin(&self) -> usize {
         if self.calls.iter().any(|call| matches!(call.is.what, Fold::Min(_) | Fold::Max(_))) { EXTREME_MARGIN } else { 0 }
     }
 
-    /// Whether a change may alter values outside `part`, before which there is `state`. To be asked before it is applied.
+    /// Whether a change may alter values outside `part`. `state` is the state at the start of `part`. Call this before applying the change.
     pub fn shift(&self, partitions: &Partitions, change: &Change, part: Range<usize>, state: &State) -> Result<bool> {
         let (rows, weights): (Vec<u32>, Vec<i64>) =
             if self.calls.is_empty() { return Ok(false) } else { partitions.deltas(change).unzip() };
@@ -190,7 +189,7 @@ impl Calls {
                     after.len() != near.chunk_by(|a, b| partitions.are_peers(*a, *b)).count()
                 }
                 (Fold::Min(_) | Fold::Max(_), Some(changed)) => {
-                    // Nothing changes further on if a row that stays is at least as extreme as all that come and go.
+                    // Later values are unaffected if an unchanged row is at least as extreme as all inserted and retracted rows.
                     let (kept, mut rest) = (near.iter().filter(stays).copied().collect::<Vec<_>>(), state.folded[at]);
                     numbers(&kept)?.iter().for_each(|kept_values| (0..kept.len()).for_each(|i| rest.add(what, kept_values.get(i), 1)));
                     let with_changed = |mut folded: Folded| {
@@ -198,7 +197,7 @@ impl Calls {
                         folded.total
                     };
                     let is_inside = |total: &Folded| (0..rows.len()).all(|i| total.is_beyond(what, changed.get(i)));
-                    // Saved states may then keep a value that is gone, but never one that reaches the total.
+                    // Saved states may then hold a retracted value, but never one as extreme as the total.
                     match state.totals.as_ref().filter(|_| call.is.until == Until::End) {
                         Some(totals) => !is_inside(&totals[at]),
                         None => with_changed(rest) != rest.total,
@@ -219,7 +218,7 @@ impl Calls {
         State { folded: vec![Folded::default(); self.calls.len()], ..State::default() }
     }
 
-    /// The state behind the first entries of a partition.
+    /// The state after the first `entries` entries of a partition.
     pub fn behind(&mut self, partitions: &Partitions, slot: u32, entries: usize) -> Result<State> {
         let whole = (self.see_all()).then(|| self.prefix(partitions, slot, partitions.list(slot).len())).transpose()?;
         Ok(State { totals: whole.map(|state| state.folded), ..self.prefix(partitions, slot, entries)? })
@@ -259,7 +258,7 @@ impl Calls {
         Ok(())
     }
 
-    /// Drops the saved states that are behind one of these entries.
+    /// Drops the states saved after any of these entries.
     pub fn forget(&mut self, slot: u32, entries: Range<usize>) {
         if let Some(saved) = self.saved.get_mut(&slot) {
             let stale: Vec<usize> = saved.range(entries.start + 1..).map(|(at, _)| *at).take_while(|at| *at <= entries.end).collect();
@@ -271,7 +270,7 @@ impl Calls {
         self.saved.clear();
     }
 
-    /// Appends the values of a part of a partition, as often as each row is there; `state` is that behind the rows before.
+    /// Appends the values for `part` of a partition, one per duplicate of each row. `state` is the state at the start of `part`.
     pub fn values(&self, partitions: &Partitions, slot: u32, part: Range<usize>, state: &State, values: &mut Values) -> Result<()> {
         values.resize_with(self.calls.len(), Vec::new);
         let list = &partitions.list(slot)[part];

@@ -1,23 +1,23 @@
-//! The first rows of a partition, and how they differ from those before.
+//! Top-N: selects the first rows of a partition and computes how they changed.
 
 use super::rows::Partitions;
 use eddyline_protocol::plan::{Rank, TopNode};
 
-/// A row among the first ones.
+/// A row of the top-N result.
 pub struct Entry {
     row: u32,
     copies: i64,
     rank: i64,
 }
 
-/// Rows that come and go, with their ranks.
+/// Inserted and retracted rows, with their ranks.
 #[derive(Default)]
 pub struct Deltas {
     /// Numbers in the arena.
     pub rows: Vec<u32>,
-    /// 0 if nobody reads them.
+    /// 0 if the rank is not in the output.
     pub ranks: Vec<i64>,
-    /// How often each comes or goes.
+    /// The signed weight of each row.
     pub weights: Vec<i64>,
 }
 
@@ -29,7 +29,7 @@ impl Deltas {
     }
 }
 
-/// The rows that a partition shows, and how many of its list stand before the first that can be of no use while nothing leaves.
+/// A partition's top-N rows, and the length of the list prefix that must be kept if no row is ever retracted.
 pub fn first_rows(rows: &Partitions, slot: u32, node: &TopNode) -> (Vec<Entry>, usize) {
     let limit = node.limit.map_or(i64::MAX, |l| i64::try_from(l).unwrap_or(i64::MAX));
     let offset = i64::try_from(node.offset).unwrap_or(i64::MAX);
@@ -63,7 +63,7 @@ pub fn first_rows(rows: &Partitions, slot: u32, node: &TopNode) -> (Vec<Entry>, 
     (entries, list.len())
 }
 
-/// From the rows before to the rows after; both are in order.
+/// Appends the delta between two sorted results.
 pub fn difference(rows: &Partitions, before: &[Entry], after: &[Entry], out: &mut Deltas) {
     let (mut i, mut j) = (0, 0);
     loop {

@@ -17,34 +17,34 @@ use std::ops::Range;
 /// The calls of an operator.
 pub struct Functions {
     calls: Vec<(CompiledWindow, String)>,
-    /// Those whose values go on from the rows before.
+    /// The cumulative calls.
     running: Calls,
     margin: Option<usize>,
     /// If all calls find sessions: the time column and the gap.
     session: Option<(usize, i64)>,
 }
 
-/// Rows of several partitions, one after the other; a row stands there as often as it exists.
+/// The concatenated rows of several partitions, with duplicates expanded.
 #[derive(Default)]
 pub struct Rows {
     rows: Vec<u32>,
     parts: Vec<Range<usize>>,
-    /// Of the running calls.
+    /// Results of the cumulative calls.
     values: Values,
 }
 
-/// Rows that come and go, with the functions' values.
+/// Retracted and inserted rows, with the functions' values.
 pub struct Deltas {
-    /// Numbers in the arena: first those that go.
+    /// Row numbers in the arena, retractions first.
     pub rows: Vec<u32>,
-    /// How many go.
+    /// The number of retractions.
     pub gone: usize,
     /// One column for each function.
     pub values: Vec<ArrayRef>,
 }
 
 impl Rows {
-    /// Appends a part of a partition as it is now; `state` is that behind the rows before it.
+    /// Appends the current rows in `part` of a partition. `state` is the state at the start of `part`.
     pub fn add(&mut self, partitions: &Partitions, functions: &Functions, slot: u32, part: Range<usize>, state: &State) -> Result<()> {
         let start = self.rows.len();
         for row in &partitions.list(slot)[part.clone()] {
@@ -54,13 +54,12 @@ impl Rows {
         functions.running.values(partitions, slot, part, state, &mut self.values)
     }
 
-    /// How many rows there are.
     pub fn len(&self) -> usize {
         self.rows.len()
     }
 }
 
-/// Which rows are in both, and which in one only: positions.
+/// Positions of the rows that exist both before and after a change, only before, and only after.
 struct Pairs {
     old: Vec<u32>,
     new: Vec<u32>,
@@ -114,7 +113,7 @@ impl Functions {
         let reaches = others.map(|(call, _)| call.reach().or(call.has_range().then_some((0, 0)))).collect::<Option<Vec<_>>>();
         let margin = reaches.map(|all| {
             let (before, after) = all.into_iter().fold((0, 0), |(b, a), (before, after)| (b.max(before), a.max(after)));
-            // Rows whose value may change, and those that they look at. What lies further out looks the same before and after.
+            // Covers the rows whose value may change, and their frames. Rows further out evaluate the same before and after.
             (before + after).max(running.margin())
         });
         let session = calls.first().and_then(|(call, _)| call.session());
@@ -146,7 +145,7 @@ impl Functions {
         Ok(part)
     }
 
-    /// How far around a change its partition is to be looked at, and what the running calls know where that begins. To be asked before it is applied.
+    /// The extent to recompute for a change, and the cumulative state at its start. Call this before applying the change.
     pub fn prepare(&mut self, partitions: &Partitions, change: &Change) -> Result<(Reach, State)> {
         let peers = self.running.see_peers() || self.calls.iter().any(|(call, _)| call.has_range());
         let near = Reach { margin: self.margin, peers, to_end: false };
@@ -163,12 +162,12 @@ impl Functions {
         Ok((Reach { to_end: shifts, ..near }, state))
     }
 
-    /// Partitions have other numbers or rows now.
+    /// Drops cached state after partitions were renumbered or lost rows.
     pub fn renumbered(&mut self) {
         self.running.forget_all();
     }
 
-    /// The values of all calls. A partition for which one fails has NULL there; `cx`: it is recorded.
+    /// Evaluates all calls. A call that fails gives NULL for its partition, and the error is recorded if `cx` is given.
     fn values(&self, partitions: &Partitions, rows: &Rows, mut cx: Option<&mut OpContext>) -> Result<Vec<ArrayRef>> {
         let mut all = Vec::with_capacity(self.calls.len());
         let mut running = rows.values.iter();
@@ -206,7 +205,7 @@ impl Functions {
         Ok(all)
     }
 
-    /// From the rows before to the rows after. Rows whose values stay are left out.
+    /// The delta between two evaluations. Rows with unchanged values are omitted.
     pub fn difference(&self, partitions: &Partitions, before: &Rows, after: &Rows, cx: &mut OpContext) -> Result<Deltas> {
         let (old, new) = (self.values(partitions, before, None)?, self.values(partitions, after, Some(cx))?);
         let Pairs { old: old_at, new: new_at, mut gone, mut come } = pairs(partitions, before, after);

@@ -1,10 +1,10 @@
-//! WITH RECURSIVE: the least set of rows that holds those of the first term and all that the recursive term makes of it.
+//! WITH RECURSIVE: maintains the least fixed point of the recursive term over the non-recursive term.
 //!
-//! Changes of the first term, and of the relations that the recursive term joins, are derivations that rows gain or lose. At a barrier the result follows:
-//! first rows that lost what founds them go, with what only they founded; then rows that still have derivations come (back); each change passes through
-//! the recursive term and gives further ones, until there are none. Reading order: [`term`] (the recursive term), [`rows`] (the result, and why it is founded).
+//! Input changes add or remove derivations of rows. At a barrier the result is updated by delete and rederive: rows without a
+//! well-founded derivation are deleted transitively, then rows that still have a derivation are inserted. Each change passes through
+//! the recursive term until no new ones arise. Reading order: [`term`] (the recursive term), [`rows`] (the result and its derivations).
 //!
-//! A recursion that does not end is cut: the epoch ends with an error record, and what was left out stays known as derivations without a row.
+//! A recursion that does not terminate is truncated with an error record. The omitted rows keep their derivation counts.
 
 mod rows;
 mod term;
@@ -32,16 +32,16 @@ enum Phase {
     Loading,
     /// Collects derivations.
     Open,
-    /// Rows go that lost what founds them.
+    /// Deletes rows without a well-founded derivation.
     Removing,
-    /// Rows come that are derived.
+    /// Inserts derived rows.
     Adding,
     Emitting,
     /// The term's operators write.
     Closing,
 }
 
-/// See the module's documentation.
+/// Maintains the result of a recursive query.
 pub struct Recursion {
     term: Term,
     rows: Rows,
@@ -64,7 +64,7 @@ impl Recursion {
         Recursion { max_rounds, max_rows, ..self }
     }
 
-    /// Tells of rows that were not followed.
+    /// Records an error if the recursion was truncated.
     fn record_cut(&mut self, cx: &mut OpContext) -> Result<()> {
         let Some(row) = self.rows.take_cut()? else { return Ok(()) };
         cx.errors.push(ErrorRecord {

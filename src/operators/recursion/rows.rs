@@ -1,11 +1,11 @@
-//! The result of a recursion, and why each row is in it.
+//! The result of a recursion, with derivation counts.
 //!
-//! A row has derivations: occurrences in the first term, and rows of the result from which the recursive term makes it. With UNION one is enough, but rows
-//! that derive each other in a circle must not keep each other alive. So a row has a round, which is later than that of the row it was first derived from;
-//! derivations from rows of earlier rounds found it, others are only counted. A row that nothing founds goes; if other derivations are left when all that
-//! have to go are gone, it comes back in a later round, founded by them.
+//! A derivation of a row is an occurrence in the non-recursive term, or a result row from which the recursive term produces it.
+//! With UNION one derivation suffices, but rows in a cycle must not keep each other alive. Each row therefore has a round, later than
+//! that of the row it was first derived from. Derivations from earlier rounds are well-founded; others are only counted. A row with no
+//! well-founded derivation is deleted. If it still has others after all deletions, it is reinserted in a later round.
 //!
-//! With UNION ALL a row is there once for each derivation. Its round is part of what it is, so there are no circles.
+//! With UNION ALL a row occurs once per derivation. The round is part of its key, so there are no cycles.
 
 use crate::state::keys::KeyTable;
 use crate::state::write::StateTable;
@@ -18,15 +18,15 @@ use std::sync::Arc;
 /// Rows of a chunk.
 const ROWS: usize = 4096;
 
-/// Word of a record: how often the row is in the result.
+/// Word of a record: the row's multiplicity in the result.
 const HELD: usize = 1;
-/// Derivations that found the row.
+/// The number of well-founded derivations.
 const FOUNDED: usize = 2;
-/// All others.
+/// The number of other derivations.
 const OTHER: usize = 3;
-/// The row's round while it is held.
+/// The row's round while it is in the result.
 const ROUND: usize = 4;
-/// The latest round of a derivation, gone ones included.
+/// The latest round of any derivation, including retracted ones.
 const LATEST: usize = 5;
 const FLAGS: usize = 6;
 
@@ -39,23 +39,23 @@ const USED: u64 = 1;
 const PERSISTED: u64 = 2;
 /// It changed since the last checkpoint.
 const UNSAVED: u64 = 4;
-/// It waits to be looked at.
+/// The row is in `queue`.
 const QUEUED: u64 = 8;
-/// It waits until all that has to go is gone.
+/// The row waits for the deletion phase to end.
 const WAITING: u64 = 16;
 /// The row is in `changed`.
 const CHANGED: u64 = 32;
 /// The row is in `lacking`.
 const LACKING: u64 = 64;
 
-/// Records to be looked at, round by round.
+/// The worklists of the current and the next round.
 #[derive(Default)]
 struct Queue {
     now: Vec<u32>,
     next: Vec<u32>,
 }
 
-/// See the module's documentation.
+/// The rows of a recursion, with their multiplicities, rounds and derivation counts.
 pub struct Rows {
     schema: SchemaRef,
     table: StateTable,
@@ -63,19 +63,19 @@ pub struct Rows {
     records: KeyTable,
     queue: Queue,
     waiting: Vec<u32>,
-    /// Rows of this epoch with how often they were held before.
+    /// Rows changed in this epoch, with their previous multiplicities.
     changed: Vec<(u32, i64)>,
     unsaved: Vec<u32>,
     slots: Vec<u32>,
     /// Rounds of this epoch.
     pub rounds: u64,
-    /// Rows that came in this epoch.
+    /// Rows inserted in this epoch.
     pub added: u64,
-    /// A row of this epoch that is derived and was not followed.
+    /// One row that truncation omitted in this epoch.
     cut: Option<u32>,
-    /// All rows that were not followed because an epoch had too many.
+    /// All rows omitted because an epoch reached its row limit.
     lacking: Vec<u32>,
-    /// Derivations went since rows were left out last.
+    /// Derivations were retracted since rows were last omitted.
     shrunk: bool,
 }
 
@@ -90,7 +90,7 @@ fn overflow() -> Error {
 }
 
 impl Rows {
-    /// No rows of the given schema.
+    /// An empty result with the given schema.
     pub fn new(schema: SchemaRef, table: TableDesc, distinct: bool) -> Result<Self> {
         let mut types: Vec<DataType> = schema.fields().iter().map(|f| f.data_type().clone()).collect();
         if !distinct {
@@ -119,12 +119,12 @@ impl Rows {
         self.table.desc.id
     }
 
-    /// Columns that tell records apart.
+    /// The number of key columns.
     fn key_width(&self) -> usize {
         self.schema.fields().len() + usize::from(!self.distinct)
     }
 
-    /// Takes derivations: of the first term, or of the recursive one with the round of the row that each is made from.
+    /// Counts derivations from the non-recursive term (`first`), or from the recursive term, whose rows carry their parent's round.
     pub fn derive(&mut self, chunk: &Chunk, first: bool) -> Result<()> {
         let width = self.schema.fields().len();
         let rounds: Int64Array = if first {
@@ -159,7 +159,7 @@ impl Rows {
         Ok(())
     }
 
-    /// The epoch's changes are complete.
+    /// Starts the fixed-point computation once the epoch's input is complete.
     pub fn begin(&mut self) {
         (self.rounds, self.added) = (0, 0);
     }
@@ -167,14 +167,14 @@ impl Rows {
     fn next(&mut self) -> Option<u32> {
         if self.queue.now.is_empty() {
             std::mem::swap(&mut self.queue.now, &mut self.queue.next);
-            // Taken from the end: what came first is looked at first.
+            // Reversed so that popping gives FIFO order.
             self.queue.now.reverse();
             self.rounds += u64::from(!self.queue.now.is_empty());
         }
         self.queue.now.pop()
     }
 
-    /// Sets how often a row is held; returns by how much that differs.
+    /// Sets a row's multiplicity and returns the delta.
     fn hold(&mut self, slot: u32, held: i64) -> i64 {
         let record = self.records.record_mut(slot);
         let before = std::mem::replace(&mut record[HELD], held as u64) as i64;
@@ -185,7 +185,7 @@ impl Rows {
         held - before
     }
 
-    /// Takes rows out that nothing founds any more: a chunk for the recursive term, `None` when there are no more.
+    /// Deletes rows without a well-founded derivation. Returns a chunk for the recursive term, or `None` when done.
     pub fn remove_unfounded(&mut self) -> Result<Option<Chunk>> {
         let mut gone = Vec::new();
         while gone.len() < ROWS
@@ -207,7 +207,7 @@ impl Rows {
             }
         }
         if gone.is_empty() {
-            // All that has to go is gone: what is still derived comes.
+            // All deletions are done. Rederive the rows that still have derivations.
             self.rounds = 0;
             for slot in std::mem::take(&mut self.waiting) {
                 self.records.record_mut(slot)[FLAGS] ^= WAITING | QUEUED;
@@ -218,7 +218,7 @@ impl Rows {
         self.chunk(&gone, true).map(Some)
     }
 
-    /// Notes that a row is derived more often than it is held.
+    /// Records that some derived copies of a row are omitted.
     fn leave_out(&mut self, slot: u32) {
         self.cut = Some(slot);
         let record = self.records.record_mut(slot);
@@ -228,7 +228,7 @@ impl Rows {
         }
     }
 
-    /// Takes up again what was left out, if derivations went since: what made them too many may be gone.
+    /// Requeues omitted rows if derivations were retracted since, because they may now fit the limit.
     pub fn retry(&mut self) -> bool {
         if !std::mem::take(&mut self.shrunk) || self.lacking.is_empty() {
             return false;
@@ -242,7 +242,7 @@ impl Rows {
         true
     }
 
-    /// Takes rows in that are derived: a chunk for the recursive term, `None` when there are no more. With `full` no further ones come, but rows still go.
+    /// Inserts derived rows. Returns a chunk for the recursive term, or `None` when done. With `full`, rows are only removed.
     pub fn add_derived(&mut self, max_rounds: u64, full: bool) -> Result<Option<Chunk>> {
         let mut changes = Vec::new();
         while changes.len() < ROWS
@@ -261,7 +261,7 @@ impl Rows {
                     (record[FOUNDED], record[OTHER]) = (derived as u64, 0);
                     1
                 }
-                // Rows this deep are those of a circle.
+                // This depth indicates a cycle.
                 false if record[LATEST] > max_rounds => {
                     self.cut = self.cut.or((derived > 0).then_some(slot));
                     0
@@ -282,7 +282,7 @@ impl Rows {
         if changes.is_empty() { Ok(None) } else { self.chunk(&changes, true).map(Some) }
     }
 
-    /// One of the epoch's rows that were not followed.
+    /// One of the rows that truncation omitted in this epoch.
     pub fn take_cut(&mut self) -> Result<Option<RecordBatch>> {
         self.cut.take().map(|slot| Ok(self.chunk(&[(slot, 1)], false)?.into_parts().0)).transpose()
     }
@@ -318,7 +318,7 @@ impl Rows {
         Chunk::new(batch, changes.iter().map(|c| c.1).collect::<Vec<_>>().into())
     }
 
-    /// Takes rows of the table.
+    /// Loads stored rows.
     pub fn load(&mut self, batch: &RecordBatch) -> Result<()> {
         let width = self.key_width();
         let mut slots = std::mem::take(&mut self.slots);
@@ -370,7 +370,7 @@ impl Rows {
         Ok(write)
     }
 
-    /// Number of rows held, those with derivations only among them.
+    /// The number of records, including those that have derivations but are not in the result.
     pub fn len(&self) -> usize {
         self.records.len()
     }

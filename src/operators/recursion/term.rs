@@ -1,4 +1,4 @@
-//! The recursive term: a line of operators through which rows of the result pass, with their round behind them.
+//! The recursive term: a chain of operators over result rows, which carry their round as the last column.
 
 use crate::{OpContext, Operator, StateRequest, StateRows, Step};
 use eddyline_protocol::Barrier;
@@ -8,7 +8,7 @@ use eddyline_types::{Chunk, Error, Result, TableId};
 pub struct TermStep {
     /// It takes chunks of the recursion on this port.
     pub port: usize,
-    /// Its other input, if it is a join: a port of the whole.
+    /// For a join: the port of the recursion operator that feeds its other input.
     pub other: Option<usize>,
     /// Its state.
     pub tables: Vec<TableId>,
@@ -16,11 +16,11 @@ pub struct TermStep {
     pub operator: Box<dyn Operator>,
 }
 
-/// What one piece of work gave.
+/// The result of one step.
 pub enum Progress {
-    /// Nothing is under way.
+    /// No work is pending.
     Idle,
-    /// Something still is.
+    /// Work remains.
     Busy,
     /// A chunk left the term.
     Out(Chunk),
@@ -28,12 +28,12 @@ pub enum Progress {
     Need(Vec<StateRequest>),
 }
 
-/// The steps, and where work is under way.
+/// The operator chain and its execution position.
 pub struct Term {
     steps: Vec<TermStep>,
     /// The step to be called next, and the one where its chunk entered.
     at: Option<(usize, usize)>,
-    /// A chunk that found no steps.
+    /// The pass-through chunk of a term without operators.
     direct: Option<Chunk>,
 }
 
@@ -59,7 +59,7 @@ impl Term {
         Ok(())
     }
 
-    /// Takes rows of what the term joins.
+    /// Pushes rows of a relation that the term joins.
     pub fn push_other(&mut self, port: usize, chunk: Chunk, cx: &mut OpContext) -> Result<()> {
         let step = self.steps.iter().position(|s| s.other == Some(port));
         let step = step.ok_or_else(|| Error::internal(format!("the recursion has no port {port}")))?;
@@ -99,7 +99,7 @@ impl Term {
         owner.ok_or_else(|| Error::internal(format!("nobody asked for table {}", rows.table)))?.operator.supply(rows, cx)
     }
 
-    /// Closes the epoch in every operator. They put nothing out then: linear ones and joins are done with a chunk at once.
+    /// Closes the epoch in every operator. This emits nothing, because linear operators and joins process each chunk immediately.
     pub fn barrier(&mut self, barrier: &Barrier, cx: &mut OpContext) -> Result<()> {
         self.steps.iter_mut().try_for_each(|s| s.operator.barrier(barrier, cx))?;
         self.open_all();

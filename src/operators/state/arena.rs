@@ -15,7 +15,7 @@ const CHANGED: u8 = 2;
 /// The row exists (its weight is not 0).
 const LIVE: u8 = 4;
 
-/// See the module's documentation.
+/// Columnar row storage with change tracking.
 #[derive(Debug)]
 pub struct RowArena {
     columns: Vec<Column>,
@@ -42,7 +42,7 @@ impl RowArena {
         Ok(RowArena { columns, weights: Vec::new(), flags: Vec::new(), free: Vec::new(), changed: Vec::new(), live: 0 })
     }
 
-    /// Rows that exist.
+    /// The number of live rows.
     pub fn live(&self) -> usize {
         self.live
     }
@@ -101,7 +101,7 @@ impl RowArena {
         Ok(())
     }
 
-    /// Takes back a row that was inserted last and is not wanted: it never existed.
+    /// Undoes the insertion of a row from the last `insert`.
     pub fn forget(&mut self, row: u32) {
         self.weights[row as usize] = 0;
         self.flags[row as usize] &= !LIVE;
@@ -132,7 +132,7 @@ impl RowArena {
         self.columns[column].gather(rows)
     }
 
-    /// The same, where the column behind the last is the rows' weights.
+    /// Like `gather`, with the weights as an additional last column.
     pub fn gather_weighted(&self, column: usize, rows: &[u32]) -> Result<ArrayRef> {
         match self.columns.get(column) {
             Some(column) => column.gather(rows),
@@ -173,8 +173,7 @@ impl RowArena {
         self.columns.iter_mut().for_each(Column::compact);
     }
 
-    /// Keeps these rows, which get the numbers 0, 1, ... in this order, and gives the memory of all others back. Only when nothing has changed since the
-    /// last checkpoint.
+    /// Evicts all rows except `kept`, which are renumbered 0, 1, ... in order. Requires that nothing has changed since the last checkpoint.
     pub fn keep(&mut self, kept: &[u32]) -> Result<()> {
         const MOVED: usize = 1 << 14;
         let numbers: Vec<u32> = (0..kept.len() as u32).collect();
@@ -191,7 +190,7 @@ impl RowArena {
         Ok(())
     }
 
-    /// All existing rows as one batch, for tests and loading.
+    /// The numbers of all live rows.
     pub fn live_rows(&self) -> Vec<u32> {
         (0..self.capacity() as u32).filter(|r| self.is_live(*r)).collect()
     }

@@ -1,19 +1,19 @@
-//! Bytes of different lengths by row number. They lie in slabs that never move: growing copies nothing.
+//! Variable-length values by row number. Slabs never move, so growth copies nothing.
 
 use eddyline_types::{Error, Result};
 
-/// Bytes of a slab, once there are many.
+/// The size of a full-grown slab.
 const SLAB: usize = 1 << 20;
 /// Bytes of the first slab.
 const FIRST: usize = 1 << 10;
-/// Bytes of garbage that are worth a compaction.
+/// Minimum garbage for a compaction.
 const COMPACT_BYTES: usize = 1 << 20;
 
-/// See the module's documentation.
+/// Slab storage for one variable-length column.
 #[derive(Debug, Default)]
 pub struct Blob {
     slabs: Vec<Vec<u8>>,
-    /// Number of the slab in the upper half, place in it in the lower.
+    /// The slab number in the upper 32 bits, the offset in the lower.
     at: Vec<u64>,
     len: Vec<u32>,
     used: usize,
@@ -60,13 +60,13 @@ impl Blob {
         self.len[row] as usize
     }
 
-    /// The row's value is not needed any more.
+    /// Frees a row's value.
     pub fn clear(&mut self, row: usize) {
         self.garbage += self.len[row] as usize;
         self.len[row] = 0;
     }
 
-    /// Gives unused bytes back, when that is worth it.
+    /// Reclaims memory if there is enough garbage.
     pub fn compact(&mut self) {
         if self.garbage < COMPACT_BYTES || self.garbage * 2 < self.used {
             return;

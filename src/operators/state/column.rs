@@ -30,7 +30,7 @@ enum Values {
     Rows(Blob, Box<RowConverter>),
 }
 
-/// See the module's documentation.
+/// The values of one column, addressed by row number.
 #[derive(Debug)]
 pub struct Column {
     data_type: DataType,
@@ -40,8 +40,8 @@ pub struct Column {
     rows: usize,
 }
 
-/// The values of a fixed-width array as integers of that width. An array is aligned for its own type only: intervals, 16 bytes wide, lie at multiples
-/// of 8 in what was read from a file.
+/// The values of a fixed-width array as integers of that width. An array is aligned only for its own type: 16-byte intervals read from
+/// a file may be 8-byte aligned.
 macro_rules! typed {
     ($data:expr, $width:ty) => {
         &aligned_for::<$width>(&$data.buffers()[0]).typed_data::<$width>()[$data.offset()..$data.offset() + $data.len()]
@@ -129,14 +129,14 @@ impl Column {
         Ok(())
     }
 
-    /// The slot's value is not needed any more.
+    /// Frees a slot's value.
     pub fn clear(&mut self, slot: u32) {
         if let Values::Blob(blob) | Values::Rows(blob, _) = &mut self.values {
             blob.clear(slot as usize);
         }
     }
 
-    /// Gives unused bytes back, when that is worth it.
+    /// Reclaims memory if there is enough garbage.
     pub fn compact(&mut self) {
         if let Values::Blob(blob) | Values::Rows(blob, _) = &mut self.values {
             blob.compact();

@@ -1,12 +1,12 @@
-//! An open-addressing index from 32-bit hashes to numbers. Equality is the caller's.
+//! An open-addressing index from 32-bit hashes to numbers. The caller compares keys.
 //!
-//! One 8-byte entry: number plus 1 above, hash below. The home position is the hash's low bits, so entries move (growth, removal) without
-//! looking at what they name.
+//! An 8-byte entry has the number plus 1 in its upper half and the hash in its lower half. The home position is the hash's low bits,
+//! so growth and removal move entries without reading their keys.
 
 /// An entry that is free.
 pub const EMPTY: u64 = 0;
 
-/// See the module's documentation.
+/// A linear-probing hash index.
 #[derive(Debug)]
 pub struct HashIndex {
     entries: Vec<u64>,
@@ -17,7 +17,7 @@ pub struct HashIndex {
 pub enum Found {
     /// The number with this hash that the caller accepted.
     Number(u32),
-    /// There is none; it would be put at this position.
+    /// Not found; holds the position for an insertion.
     Vacant(usize),
 }
 
@@ -39,7 +39,7 @@ impl HashIndex {
         self.entries[hash as usize & (self.entries.len() - 1)]
     }
 
-    /// Reads the home entries of hashes, so that the loads overlap; searches then find them near.
+    /// Prefetches the home entries of hashes with overlapping loads.
     pub fn touch(&self, hashes: impl Iterator<Item = u32>) {
         std::hint::black_box(hashes.fold(0u64, |sum, hash| sum ^ self.home(hash)));
     }
@@ -69,21 +69,21 @@ impl HashIndex {
         }
     }
 
-    /// Fills a position that `find` gave, with nothing in between.
+    /// Fills the vacant position that `find` returned. The index must not have changed since.
     #[inline]
     pub fn occupy(&mut self, at: usize, hash: u32, number: u32) {
         self.entries[at] = (u64::from(number) + 1) << 32 | u64::from(hash);
         self.len += 1;
     }
 
-    /// Adds a number that is not there.
+    /// Inserts a number that is not in the index.
     pub fn insert(&mut self, hash: u32, number: u32) {
         if let Found::Vacant(at) = self.find(hash, |_| false) {
             self.occupy(at, hash, number);
         }
     }
 
-    /// Room for `more` entries at a load of at most 5/8.
+    /// Reserves `more` entries at a load factor of at most 5/8.
     pub fn reserve(&mut self, more: usize) {
         let need = (self.len + more) * 8 / 5;
         if need <= self.entries.len() {
@@ -101,7 +101,7 @@ impl HashIndex {
         self.entries = entries;
     }
 
-    /// Removes a number that is there.
+    /// Removes a number that is in the index.
     pub fn remove(&mut self, hash: u32, number: u32) {
         let mask = self.entries.len() - 1;
         let mut hole = hash as usize & mask;
@@ -109,7 +109,7 @@ impl HashIndex {
             assert!(self.entries[hole] != EMPTY, "the number is in the index");
             hole = (hole + 1) & mask;
         }
-        // Entries behind the hole move up, unless that would put them before their home position.
+        // Backward-shift deletion: later entries fill the hole unless that would put them before their home position.
         let mut at = hole;
         loop {
             at = (at + 1) & mask;

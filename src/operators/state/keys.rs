@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 /// Bits of a byte reference that hold the length; the offset is above.
 const LENGTH_BITS: u32 = 24;
-/// Bytes of dead keys that are worth a compaction.
+/// Minimum bytes of removed keys for a compaction.
 const COMPACT_BYTES: usize = 1 << 20;
 
 enum Kind {
@@ -28,7 +28,7 @@ enum Kind {
     Bytes { converter: RowConverter, arena: Vec<u8>, garbage: usize },
 }
 
-/// See the module's documentation.
+/// A hash table from keys to fixed-size records.
 pub struct KeyTable {
     kind: Kind,
     index: HashIndex,
@@ -63,7 +63,7 @@ fn is_integer_like(data_type: &DataType) -> bool {
     )
 }
 
-/// The values of an integer-like column, widened to 64 bits, into `out`; what stands at NULLs is arbitrary.
+/// Widens an integer-like column to 64 bits into `out`. Entries at NULL positions are arbitrary.
 pub fn widen(column: &ArrayRef, out: &mut Vec<u64>) -> Result<()> {
     out.clear();
     let data = column.to_data();
@@ -146,7 +146,7 @@ impl KeyTable {
         self.stride
     }
 
-    /// Records that exist or are free: all record numbers are below.
+    /// The number of used and free records, an upper bound for record numbers.
     pub fn slots(&self) -> usize {
         self.words.len() / self.stride
     }
@@ -278,7 +278,7 @@ impl KeyTable {
         std::hint::black_box(sum);
     }
 
-    /// Reads one word of each record, so that the loads overlap; the records are then near.
+    /// Prefetches records with overlapping loads.
     pub fn touch_records(&self, slots: &[u32]) {
         let sum = slots.iter().fold(0u64, |sum, slot| sum ^ self.words[*slot as usize * self.stride]);
         std::hint::black_box(sum);
@@ -323,7 +323,7 @@ impl KeyTable {
         slot
     }
 
-    /// Forgets a key; its record number may be used again.
+    /// Removes a key. Its record number may be reused.
     pub fn remove(&mut self, slot: u32) {
         let word = self.record(slot)[0];
         match &mut self.kind {
@@ -347,7 +347,7 @@ impl KeyTable {
         self.record_mut(slot)[0] = 0;
     }
 
-    /// Forgets the records that `keep` does not accept, free ones among them, and gives their memory back. The others get new numbers, in their order.
+    /// Frees the records that `keep` rejects, which must include the unused ones. The others are renumbered in order.
     pub fn retain(&mut self, mut keep: impl FnMut(&[u64]) -> bool) {
         if matches!(self.kind, Kind::Unit) {
             return;
@@ -399,7 +399,7 @@ impl KeyTable {
         }
     }
 
-    /// Forgets all keys, and keeps the memory of their records for the next ones.
+    /// Removes all keys and keeps the allocated capacity.
     pub fn clear(&mut self) {
         match &mut self.kind {
             Kind::Unit => return self.words.fill(0),
@@ -424,7 +424,7 @@ impl KeyTable {
         });
     }
 
-    /// Gives the bytes of removed keys back, when that is worth it. `live` tells whether a record is in use.
+    /// Reclaims the bytes of removed keys if there are enough. `live` tells whether a record is in use.
     pub fn compact(&mut self, live: impl Fn(&[u64]) -> bool) {
         let stride = self.stride;
         let Kind::Bytes { arena, garbage, .. } = &mut self.kind else { return };
@@ -519,7 +519,7 @@ mod tests {
                     table.remove(slot);
                 }
                 if random.random_range(0..10) == 0 {
-                    // Every other one is forgotten; the others have new numbers.
+                    // Evict every second key, which renumbers the others.
                     let mut which = 0;
                     table.retain(|record| {
                         which += record[1];

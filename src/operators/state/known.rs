@@ -1,11 +1,11 @@
-//! Which keys are in memory with everything that belongs to them, and when each was used last.
+//! Tracks which keys have all their state in memory, and when each was last used.
 
 use super::recent::Recent;
 
-/// What is known of the keys of a `KeyTable`, by their record numbers.
+/// The residency of the keys of a `KeyTable`, by record number.
 #[derive(Debug, Default)]
 pub struct Known {
-    /// When each key was used, in checkpoints from 1 on; 0: it is not known. `None`: everything is in memory, so a key that is not there is new.
+    /// The checkpoint number (from 1) of each key's last use; 0: not resident. `None`: all state is resident, so a missing key is new.
     times: Option<Vec<u32>>,
     checkpoints: u32,
 }
@@ -16,13 +16,13 @@ impl Known {
         self.times.is_none()
     }
 
-    /// Whether all these keys are known.
+    /// Whether all these keys are resident.
     pub fn has(&self, slots: &[u32]) -> bool {
         let Some(times) = &self.times else { return true };
         slots.iter().all(|slot| times.get(*slot as usize).is_some_and(|time| *time != 0))
     }
 
-    /// The keys are used; returns those that were not known, each once. From now on they are.
+    /// Marks keys as used and resident. Returns those that were not resident, without duplicates.
     pub fn learn(&mut self, slots: &[u32]) -> Vec<u32> {
         let Some(times) = &mut self.times else { return Vec::new() };
         let now = self.checkpoints.saturating_add(1);
@@ -38,19 +38,19 @@ impl Known {
         unknown
     }
 
-    /// A key is gone; its number may be that of another one soon.
+    /// Removes a key, whose record number may be reused.
     pub fn remove(&mut self, slot: u32) {
         if let Some(time) = self.times.as_mut().and_then(|t| t.get_mut(slot as usize)) {
             *time = 0;
         }
     }
 
-    /// Counts time.
+    /// Advances the logical clock.
     pub fn checkpointed(&mut self) {
         self.checkpoints = self.checkpoints.saturating_add(1);
     }
 
-    /// Chooses about `room` of these keys (ascending), those that were used last, and forgets all others; they then have the numbers 0, 1, ...
+    /// Keeps about `room` of `slots` (ascending), the most recently used, and renumbers them 0, 1, ...
     pub fn keep(&mut self, slots: impl Iterator<Item = u32> + Clone, room: usize) -> Vec<u32> {
         let old = self.times.take();
         let time = |slot: u32| old.as_ref().map_or(1, |t| t.get(slot as usize).copied().unwrap_or(1));

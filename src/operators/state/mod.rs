@@ -1,7 +1,7 @@
 //! In-memory state: hash tables over keys, columnar row arenas, and the way they are written to state tables.
 //!
-//! Reading order: [`keys`] (key -> record of words), [`arena`] (rows by number, columnar), [`hash`] (whole columns to hashes), [`mod@write`] (sorted table writes), [`net`] (what an epoch comes to);
-//! for state that is in memory in part only, [`known`] (which keys are), [`recent`] (which stay), [`waiting`] (rows whose keys are not).
+//! Reading order: [`keys`] (key -> record of words), [`arena`] (columnar rows), [`hash`] (column hashing), [`mod@write`] (sorted table writes),
+//! [`net`] (consolidation). For partly resident state: [`known`], [`recent`] and [`waiting`].
 //! Nothing here knows operators or SQL.
 
 pub mod arena;

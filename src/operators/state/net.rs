@@ -1,4 +1,4 @@
-//! What an epoch's deltas come to: the weights of equal rows summed, in the order of a table's keys.
+//! Consolidation: sorts an epoch's deltas by table key, sums the weights of equal rows and drops rows whose weight is zero.
 
 use super::write::{StateTable, key_order};
 use arrow::array::{BinaryArray, UInt32Array};
@@ -8,29 +8,29 @@ use arrow_row::{RowConverter, SortField};
 use eddyline_types::{Chunk, Error, Result};
 use std::collections::BTreeMap;
 
-/// What is left of an epoch's deltas.
+/// The consolidated deltas of an epoch.
 pub struct Net {
     /// All rows of the epoch.
     pub rows: Chunk,
     /// Their table keys.
     pub keys: BinaryArray,
-    /// Those that are left, by ascending key.
+    /// The rows with a non-zero net weight, by ascending key.
     pub order: Vec<Left>,
 }
 
-/// One row that is left.
+/// A row with a non-zero net weight.
 #[derive(Clone, Copy)]
 pub struct Left {
     /// Its position in the epoch's rows.
     pub row: u32,
     /// Its net weight.
     pub weight: i64,
-    /// Its key is that of the one before.
+    /// Its key equals that of the previous row.
     pub repeats: bool,
 }
 
 impl Net {
-    /// Sums the weights of equal rows; by ascending key, one or more rows per key.
+    /// Consolidates `chunks`. A key may keep several distinct rows, such as an old and a new version.
     pub fn of(table: &StateTable, schema: &SchemaRef, chunks: Vec<Chunk>) -> Result<Net> {
         let rows = Chunk::concat(schema, &chunks)?;
         let keys = table.keys(rows.batch().columns(), rows.num_rows())?;
@@ -44,7 +44,7 @@ impl Net {
     }
 }
 
-/// Of rows with one key, equal ones get the sum of their weights; what sums to 0 goes.
+/// Sums the weights of equal rows within each key, and drops zero sums.
 fn sum_equal_rows(rows: &Chunk, order: &[Left]) -> Result<Vec<Left>> {
     let shared = |i: usize| order[i].repeats || order.get(i + 1).is_some_and(|next| next.repeats);
     let members: Vec<u32> = (0..order.len()).filter(|i| shared(*i)).map(|i| order[i].row).collect();
@@ -62,7 +62,7 @@ fn sum_equal_rows(rows: &Chunk, order: &[Left]) -> Result<Vec<Left>> {
         let first = kept.len();
         let start = next;
         next += group.len();
-        // Groups are a few rows as a rule, an old and a new one; a key that changes all the time must not cost its square.
+        // A key usually has two rows, old and new. Index larger groups to avoid quadratic cost for hot keys.
         let mut index = (group.len() > 16).then(BTreeMap::new);
         for (k, left) in group.iter().enumerate() {
             let row = bytes.row(start + k);

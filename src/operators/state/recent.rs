@@ -1,12 +1,12 @@
-//! Which records stay when memory is short: those that changed last.
+//! The eviction policy: the most recently changed records stay in memory.
 
 use std::collections::BTreeMap;
 
-/// A choice among records, by when they changed.
+/// A cutoff that selects records by their last change.
 pub struct Recent {
-    /// All that changed later stay.
+    /// Records changed after this time are kept.
     oldest: u64,
-    /// The share that stays of those that changed then.
+    /// The fraction kept of the records changed exactly at `oldest`.
     share: f64,
     taken: f64,
 }
@@ -27,7 +27,7 @@ impl Recent {
         chosen
     }
 
-    /// Whether the next record stays; to be asked once for each.
+    /// Whether to keep the next record. Call it once per record.
     pub fn keeps(&mut self, time: u64) -> bool {
         if time != self.oldest {
             return time > self.oldest;

@@ -1,16 +1,16 @@
-//! Chunks whose keys are not in memory wait until many have come: then the table is read once for all of them, in its order.
+//! Defers chunks with non-resident keys, so that their state is read in one batch, in key order.
 
 use eddyline_types::Chunk;
 
-/// So many rows are worth a read.
+/// Deferred rows that trigger a read.
 const ROWS: usize = 1 << 18;
-/// So many bytes are enough to hold back.
+/// Deferred bytes that trigger a read.
 const BYTES: usize = 32 << 20;
 
-/// See the module's documentation.
+/// Chunks that wait for their state to be loaded.
 #[derive(Default)]
 pub struct Waiting {
-    /// With the port that they came from.
+    /// Each chunk with its input port.
     chunks: Vec<(usize, Chunk)>,
     rows: usize,
     bytes: usize,
@@ -18,29 +18,29 @@ pub struct Waiting {
 }
 
 impl Waiting {
-    /// One more.
+    /// Defers a chunk.
     pub fn push(&mut self, port: usize, chunk: Chunk) {
         self.rows += chunk.num_rows();
         self.bytes += chunk.size_bytes();
         self.chunks.push((port, chunk));
     }
 
-    /// A barrier came: nothing waits any longer.
+    /// Makes the chunks due because a barrier arrived.
     pub fn close(&mut self) {
         self.closing = !self.chunks.is_empty();
     }
 
-    /// Whether it is time to read what they need.
+    /// Whether their state should be read now.
     pub fn is_due(&self) -> bool {
         self.closing || self.rows >= ROWS || self.bytes >= BYTES
     }
 
-    /// Those that wait.
+    /// The deferred chunks with their ports.
     pub fn chunks(&self) -> &[(usize, Chunk)] {
         &self.chunks
     }
 
-    /// All that waited; what they need is there.
+    /// Takes all chunks once their state is loaded.
     pub fn take(&mut self) -> Vec<(usize, Chunk)> {
         std::mem::take(self).chunks
     }

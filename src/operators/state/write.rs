@@ -1,4 +1,4 @@
-//! Sorted writes of state tables: keys encoded, put in order, rows taken in that order.
+//! Encodes and sorts rows by key for writes to state tables.
 
 use arrow::array::{Array, ArrayRef, BinaryArray, BooleanArray, RecordBatch, RecordBatchOptions, UInt32Array};
 use arrow::buffer::{Buffer, OffsetBuffer};
@@ -10,14 +10,14 @@ use eddyline_types::{Error, Result, TableKeyCodec};
 /// A state table that an operator writes.
 #[derive(Debug)]
 pub struct StateTable {
-    /// What it is.
+    /// The table's schema and key.
     pub desc: TableDesc,
     /// Encodes its keys.
     pub codec: TableKeyCodec,
     key_columns: Vec<usize>,
 }
 
-/// Rows of a write, where there are many.
+/// Rows per batch of a large write.
 const PIECE: usize = 1 << 15;
 
 /// Keys in ascending order.
@@ -42,7 +42,7 @@ impl KeyOrder {
     }
 }
 
-/// Longest key whose bytes are looked at one by one for being the same in all keys.
+/// Maximum key length for which constant byte positions are detected.
 const MAX_FIXED: usize = 64;
 
 /// The byte positions at which keys of one length differ; `None` if lengths differ or are large.
@@ -56,8 +56,8 @@ fn varying_bytes(keys: &BinaryArray) -> Option<Vec<usize>> {
     Some(if values.is_empty() { Vec::new() } else { eddyline_types::key::varying_bytes(values, width) })
 }
 
-/// Puts keys in order. Keys of one length are compared by the bytes in which they differ at all, which are few for numbers: up to 8 of
-/// them sort by radix, up to 16 as one integer. Other keys compare by their first 16 bytes, then as a whole.
+/// Sorts keys. Equal-length keys are compared only on the bytes that vary, which are few for numbers: up to 8 bytes by radix sort, up
+/// to 16 as one integer. Other keys are compared by a 16-byte prefix, then in full.
 pub fn key_order(keys: &BinaryArray) -> KeyOrder {
     let varying = varying_bytes(keys);
     let word = |key: &[u8], at: &[usize]| at.iter().fold(0u64, |packed, i| packed << 8 | u64::from(key[*i]));
@@ -94,7 +94,7 @@ pub fn key_order(keys: &BinaryArray) -> KeyOrder {
     }
 }
 
-/// Sorts numbers whose highest byte is at bit `shift`: first by that, which is the vnode of a table key, so that the rest happens in the cache.
+/// Sorts numbers whose highest byte (the vnode of a table key) is at bit `shift`. Bucketing by it keeps the remaining work in cache.
 fn bucket_sort(mut from: Vec<u128>, shift: u32) -> Vec<u128> {
     if from.len() < 1024 || from.is_sorted() {
         from.sort_unstable();
@@ -209,8 +209,8 @@ impl StateTable {
         Ok(Some(TableWrite { table: self.desc.id, keys, rows: batch, tombstones }))
     }
 
-    /// Writes of rows that are kept by number, in the order of their keys and in pieces: each row is copied once. `gather` gives a column of the table for some
-    /// of them; `deleted` is as in [`StateTable::write`].
+    /// Writes rows given by number, in key order and in batches, copying each row once. `gather` returns one table column for some rows.
+    /// `deleted` is as in [`StateTable::write`].
     pub fn write_rows(
         &self,
         rows: &[u32],

@@ -311,7 +311,7 @@ fn what_is_evicted_is_the_longest_unchanged() {
     let before = driver.memory_bytes();
     driver.evict(0.5);
     assert!((1900..=2000).contains(&driver.state_rows()) && driver.memory_bytes() < before * 6 / 10, "{}", driver.state_rows());
-    // The newest are there: nothing is asked for, nothing comes to memory.
+    // The newest groups are resident, so nothing is read.
     driver.push(0, chunk(&input, &rows(3000..4000)));
     let out = driver.barrier(BarrierKind::Checkpoint);
     assert!((1900..=2000).contains(&driver.state_rows()));

@@ -137,7 +137,7 @@ fn the_output_is_a_growing_part_of_a_changing_table() {
             } else if random.random_range(0..6) == 0 {
                 pair.recover();
                 output = saved.clone();
-                // The model of live rows need not follow: a delete of a missing row is a case of its own for tables with a key.
+                // Keyed tables need no model update: deleting a missing row is a valid case for them.
                 if weighted {
                     break;
                 }

@@ -1,4 +1,4 @@
-//! Plays the task of one operator: answers its requests from tables in memory, keeps what was durable at the last checkpoint, and can crash.
+//! Simulates an operator's task: serves state from in-memory tables, tracks the last checkpoint and injects crashes.
 
 use crate::{OpContext, Operator, StateRequest, StateRows, Step};
 use arrow::array::{Array, BinaryArray, RecordBatch};
@@ -73,7 +73,7 @@ impl Tables {
     }
 }
 
-/// See the module's documentation.
+/// Drives one operator in tests.
 pub struct Driver {
     make: Box<dyn Fn(&Tables) -> Box<dyn Operator>>,
     operator: Box<dyn Operator>,
@@ -82,7 +82,7 @@ pub struct Driver {
     pub errors: Vec<ErrorRecord>,
     pub writes: Vec<TableWrite>,
     epoch: u64,
-    /// Rows of a backfill's page, whatever it asks for.
+    /// Overrides the page size that a backfill requests.
     pub page_rows: usize,
 }
 
@@ -222,7 +222,7 @@ impl Driver {
         self.operator.is_backfilled()
     }
 
-    /// Makes the operator forget all but this share of its state.
+    /// Evicts all but this fraction of the operator's state.
     pub fn evict(&mut self, share: f64) {
         self.operator.evict((self.operator.memory_bytes() as f64 * share) as usize).unwrap();
     }

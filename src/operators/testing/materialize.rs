@@ -150,7 +150,7 @@ fn most_of_a_large_table_may_be_out_of_memory() {
         let before = driver.memory_bytes();
         driver.evict(share);
         assert!(driver.memory_bytes() <= before && driver.state_rows().abs_diff((50_000.0 * share) as usize) < 100);
-        // All rows are read again where they have to be: each is taken back as it was.
+        // Evicted rows are read back, so each retraction has the original values.
         let mut output = TextBag::new();
         push(&mut driver, value).iter().for_each(|c| accumulate(&mut output, c));
         assert_eq!(output.values().filter(|w| **w == -1).count(), 50_000);

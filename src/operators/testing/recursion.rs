@@ -101,7 +101,7 @@ fn what_is_reachable_follows_every_change_of_the_graph() {
     }
 }
 
-/// A circle under UNION ALL never ends: it is cut, that is recorded, and the rows are right again when the circle is gone.
+/// A cycle under UNION ALL is truncated with an error record. The result is correct again once the cycle is removed.
 #[test]
 fn a_recursion_without_end_is_cut_and_recovers() {
     let row = |a: i64, b: i64, weight: i64| (vec![Some(a), Some(b)], weight);
@@ -120,7 +120,7 @@ fn a_recursion_without_end_is_cut_and_recovers() {
     assert_eq!(left, [("1 1".to_string(), 1), ("1 2".to_string(), 1), ("1 3".to_string(), 1)]);
 }
 
-/// Too many rows for one epoch are left out; they come when what made them too many goes.
+/// Rows beyond the per-epoch limit are omitted, and appear once the input shrinks.
 #[test]
 fn what_was_left_out_comes_when_there_is_room() {
     for seed in 0..200 {
@@ -138,7 +138,7 @@ fn what_was_left_out_comes_when_there_is_room() {
                 driver.recover();
             }
         }
-        // Few edges are left, and no circles.
+        // Few edges remain, and no cycles.
         let ends: Vec<Row> = edges.keys().filter(|e| e[0].is_some() && e[0] < e[1]).take(5).cloned().collect();
         let left = |edge: &Row| i64::from(ends.contains(edge));
         let gone: Vec<(Row, i64)> = edges.iter().map(|(e, w)| (e.clone(), left(e) - w)).filter(|(_, w)| *w != 0).collect();

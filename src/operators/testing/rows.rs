@@ -71,7 +71,7 @@ pub fn accumulate(bag: &mut TextBag, chunk: &Chunk) {
     }
 }
 
-/// Adds to a bag; what comes to 0 is not in it.
+/// Adds to a bag, removing rows whose weight becomes 0.
 pub fn add<K: Ord + Clone>(bag: &mut BTreeMap<K, i64>, row: K, weight: i64) {
     let count = bag.entry(row.clone()).or_insert(0);
     *count += weight;

@@ -1,4 +1,4 @@
-//! Text scripts: events in, blessed events out. `BLESS=1` writes what happens as what is expected.
+//! Golden tests of operators from text scripts. `BLESS=1` rewrites the expected output.
 //!
 //! Lines: `# comment`; `push PORT` followed by a chunk's text and an empty line; `barrier`, `checkpoint`, `background`; `recover` drops the operator and
 //! builds it again from what was written at the last checkpoint. What an event gives stands below it behind `>`.
@@ -53,7 +53,7 @@ impl Subject for Pair {
         changes.into_iter().flat_map(|c| self.backfill.push(0, c)).collect()
     }
     fn barrier(&mut self, kind: BarrierKind) -> (Vec<Chunk>, Vec<TableWrite>) {
-        // 256 rows of progress say the same: they are not shown.
+        // Omit the 256 identical progress rows.
         (Pair::barrier(self, kind), Vec::new())
     }
     fn background(&mut self) -> Vec<Chunk> {

@@ -1,4 +1,4 @@
-//! Micro-benchmarks of operators: `cargo test --release -p eddyline-actors speed -- --ignored --nocapture --test-threads 1`.
+//! Micro-benchmarks of operators: `cargo test --release -p eddyline-operators speed -- --ignored --nocapture --test-threads 1`.
 //!
 //! CPU time of the thread, so a loaded machine matters little. State writes are encoded and sorted, then thrown away.
 

@@ -41,7 +41,7 @@ pub struct CompiledBound {
     pub(super) terms: Vec<CompiledTerm>,
 }
 
-/// What cannot be computed promises nothing.
+/// Applies steps to a watermark. If one fails, the result is unknown.
 pub(super) fn apply(steps: &[CompiledStep], mut time: i64) -> Result<i64> {
     for step in steps {
         time = match step {
@@ -68,21 +68,21 @@ impl CompiledBound {
         Ok(CompiledBound { terms: terms.collect::<Result<_>>()? })
     }
 
-    /// The promise that a barrier's watermarks make for the column.
+    /// The column's lower bound under a barrier's watermarks.
     pub fn low(&self, watermarks: &[Watermark]) -> Result<i64> {
         self.terms.iter().try_fold(ENDED, |low, term| {
             Ok(low.min(apply(&term.steps, term.input(watermarks).map_or(UNKNOWN, |watermark| watermark.low))?))
         })
     }
 
-    /// How far the column's event time is, before its lateness is subtracted. Idle inputs hold nothing back.
+    /// The column's event time before its lateness is subtracted. Idle inputs are ignored.
     pub fn event_time(&self, watermarks: &[Watermark]) -> Result<i64> {
         let watermark = self.watermark(0, watermarks)?;
         let time = watermark.without_idle();
         Ok(if time == UNKNOWN { time } else { time.saturating_add(watermark.lateness) })
     }
 
-    /// Besides the promise, it tells a reader that closes windows how far it may go while inputs are idle.
+    /// Includes how far a downstream job may close windows while inputs are idle.
     fn watermark(&self, origin: u32, watermarks: &[Watermark]) -> Result<Watermark> {
         let mut merged = Watermark { origin, low: self.low(watermarks)?, active: None, high: UNKNOWN, lateness: 0 };
         let Some(leader) = Leader::of(self, watermarks, |_| true)? else { return Ok(merged) };

@@ -2,7 +2,7 @@
 //!
 //! At a checkpoint the operator deletes the expired rows that it has in memory, so short-lived rows are never written. If memory does not hold the whole table,
 //! a sweep follows from the next barrier on: it scans the table in bounded steps and writes tombstones. A restart may interrupt it, since expired rows are harmless.
-//! Both cost as much as the live state, so they wait until enough rows have come, or enough time has passed, to pay for it.
+//! Both cost time proportional to the live state, so they are amortized over input rows or elapsed time.
 
 use super::barrier_micros;
 use super::derive::CompiledBound;
@@ -17,7 +17,7 @@ use eddyline_protocol::{Barrier, BarrierKind, TableDesc, TableWrite};
 use eddyline_types::{Chunk, Error, KeyCodec, KeyField, Result, TableId};
 use std::ops::Range;
 
-/// The pause after a sweep, for each row that it left.
+/// The pause after a sweep, per surviving row.
 const PAUSE_MICROS_PER_ROW: u64 = 20;
 /// The least pause after a sweep by age, whose bound moves all the time.
 const AGE_PAUSE_MICROS: u64 = 1_000_000;
@@ -31,7 +31,7 @@ pub struct ExpiryRule<'a> {
 }
 
 impl ExpiryRule<'_> {
-    /// Whose rows it is for.
+    /// The table that the rule applies to.
     pub fn table(&self) -> TableId {
         self.expiry.table
     }
@@ -72,7 +72,7 @@ fn partitions(columns: &[ArrayRef], rows: usize) -> Result<Vec<Range<usize>>> {
 /// A scan that is under way.
 struct Sweep {
     position: Option<Vec<u8>>,
-    /// Rows that it has left so far.
+    /// Surviving rows so far.
     kept: u64,
     /// It began in this epoch, whose writes it cannot see yet.
     is_new: bool,
@@ -86,14 +86,14 @@ struct SweptTable {
     /// The bound of the latest sweep.
     swept: i64,
     sweep: Option<Sweep>,
-    /// By age: no row is older.
+    /// For expiry by age: a lower bound of the rows' times.
     oldest: i64,
     /// The next sweep waits for this time, or for `rows_in` to reach the second number.
     not_before: (u64, u64),
 }
 
 impl SweptTable {
-    /// When a sweep could find something.
+    /// The earliest time at which a sweep could find expired rows.
     fn due_at(&self, rows_in: u64) -> Option<u64> {
         let pause = if rows_in >= self.not_before.1 { 0 } else { self.not_before.0 };
         match self.expiry.bound {
@@ -137,7 +137,7 @@ impl SweptTable {
     }
 }
 
-/// See the module's documentation.
+/// Wraps an operator and deletes its expired state.
 pub struct Expiring {
     inner: Box<dyn Operator>,
     tables: Vec<SweptTable>,
@@ -187,7 +187,7 @@ impl Expiring {
         let at =
             self.tables.iter().position(|table| table.sweep.as_ref().is_some_and(|sweep| !sweep.is_new)).filter(|_| self.budget > 0)?;
         let table = &self.tables[at];
-        // A page must be longer than what it spares.
+        // A page must be longer than the number of rows retained per partition.
         let spared = if let Some((_, SparedRows::Last(rows))) = table.expiry.spared { rows } else { 0 };
         let limit = self.page_rows.saturating_add(spared.saturating_mul(4));
         (self.asked, self.budget) = (Some(at), self.budget.saturating_sub(limit));

@@ -1,8 +1,8 @@
 //! The dynamic filter: compares a column with the clock, a watermark or a scalar subquery.
 //!
 //! At a barrier the bound moves first, and only the stored rows that it crosses are emitted. Then the epoch's changes are filtered by the new bound.
-//! A clock or a watermark only rises, so its state is a queue of timers: a row leaves when the bound has passed it. After a long stop that queue is worked
-//! off over several epochs, one whole value at a time.
+//! A clock or watermark only rises, so the state is a timer queue: a row is removed when the bound passes it. After a long outage the
+//! backlog is drained over several epochs, never splitting rows with equal values.
 
 use super::derive::CompiledBound;
 use super::ranges::{NetChanges, RangeRows, TOP, cut, cut_below, from_table_key, value_of};
@@ -37,7 +37,7 @@ enum MovingBound {
     Input(BTreeMap<Vec<u8>, i64>, StateTable),
 }
 
-/// What was asked of the store.
+/// The outstanding state request.
 enum Asked {
     Bound,
     Pages { reverse: bool },
@@ -47,7 +47,7 @@ enum Asked {
 /// A barrier that is being passed.
 struct Closing {
     net: NetChanges,
-    /// Where the bound is, and where it goes.
+    /// The current position of the bound; `target` is its destination.
     cursor: Vec<u8>,
     target: Vec<u8>,
     /// Timers that may still fire.
@@ -57,14 +57,14 @@ struct Closing {
     now: u64,
 }
 
-/// See the module's documentation.
+/// Filters rows by a bound that changes over time.
 pub struct DynamicFilter {
     node: DynamicFilterNode,
     job: ObjectId,
     rows: RangeRows,
     bound: MovingBound,
     bypass: Option<CompiledExpr>,
-    /// The bound as of the last barrier, or the highest one that timers were told of.
+    /// The bound as of the last barrier; for timers, the highest bound seen.
     cut: Vec<u8>,
     page_rows: usize,
     /// One shard writes a subquery's value, or the error of the clock's expression, for all.
@@ -146,7 +146,7 @@ impl DynamicFilter {
         cx.is_changed = true;
     }
 
-    /// Where the bound goes at a barrier.
+    /// The new bound at a barrier.
     fn target(&mut self, now: u64, cx: &mut OpContext) -> Result<Vec<u8>> {
         let risen = match &self.bound {
             MovingBound::Clock(expr) => {
@@ -275,7 +275,7 @@ impl DynamicFilter {
             self.output.push_back(Chunk::compacted(take_record_batch(net.rows.batch(), &UInt32Array::from(picks))?, weights)?);
         }
         cx.writes.extend(self.rows.commit(&net, &old, &new)?);
-        self.wake_at = if target == self.cut { self.next_timer(now)? } else { Some(0) };
+        self.wake_at = if target == self.cut { self.first_due_time(now)? } else { Some(0) };
         if target != self.cut {
             let holder = WatermarkHolder { relation: self.job, split: "closing windows".into() };
             cx.watermarks.iter_mut().for_each(|watermark| watermark.withhold(&holder));
@@ -284,7 +284,7 @@ impl DynamicFilter {
     }
 
     /// When the clock passes the first stored row.
-    fn next_timer(&self, now: u64) -> Result<Option<u64>> {
+    fn first_due_time(&self, now: u64) -> Result<Option<u64>> {
         let MovingBound::Clock(expr) = &self.bound else { return Ok(None) };
         if self.is_clock_null {
             return Ok(None);

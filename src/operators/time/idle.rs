@@ -58,7 +58,7 @@ impl<'a> Leader<'a> {
         if self.reached == UNKNOWN {
             return Ok(UNKNOWN);
         }
-        // The steps that both have at their end come after the inputs have met.
+        // Their common suffix of steps applies after the inputs are combined.
         let (theirs, own) = (&self.term.plan.steps, &term.plan.steps);
         let shared = theirs.iter().rev().zip(own.iter().rev()).take_while(|(a, b)| a == b).count();
         let (their_steps, their_shift) = split_shifts(&theirs[..theirs.len() - shared]);

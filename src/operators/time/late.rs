@@ -1,7 +1,7 @@
-//! Settles the watermarks of an input and sets late rows aside.
+//! Combines the split watermarks of an input and diverts late rows to the errors table.
 //!
-//! Every shard hears from all splits at every barrier, so all agree. A row is late if it is below the watermark of the last barrier. Downstream of this
-//! operator a watermark is a strict promise, also when an idle input comes back with old rows.
+//! Every shard receives all split watermarks at every barrier, so all shards agree. A row is late if it is below the last barrier's
+//! watermark. Downstream, a watermark is a strict lower bound, even when an idle input resumes with old rows.
 //! A row that the engine has stamped with `proctime()` is never late: its time is raised to the watermark.
 
 use super::barrier_micros;
@@ -154,7 +154,7 @@ impl SettledWatermark {
     }
 }
 
-/// See the module's documentation.
+/// Enforces an input's watermarks by removing late rows.
 pub struct LateRows {
     relation: ObjectId,
     columns: Vec<SettledWatermark>,
@@ -246,7 +246,7 @@ impl Operator for LateRows {
             let before = column.time;
             column.settle(&cx.watermarks, self.now, self.advances_after)?;
             if barrier.kind == BarrierKind::Initial {
-                // Nothing is emitted or written at this barrier, so nothing is promised either.
+                // This barrier emits and writes nothing, so the watermark must not advance.
                 column.time = before;
             } else if std::mem::take(&mut column.was_reset) && self.writes {
                 cx.errors.push(self.aside.reset_record());

@@ -17,11 +17,11 @@ use std::ops::{Bound, Range};
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_128;
 
-/// Bytes of a key behind its value.
+/// Bytes of a key after its value.
 const SUFFIX: usize = 16 + 2;
 /// The cut above all keys. The empty one is below all.
 pub const TOP: &[u8] = &[0xff; 64];
-/// Of each vnode. The range grows only as far as the shortest page reaches, so tiny pages would be read in vain.
+/// Minimum page size per vnode. The range grows only as far as the shortest page reaches, so tiny pages waste reads.
 const MIN_PAGE_ROWS: usize = 16;
 /// What a cached key costs besides its bytes.
 const ENTRY_BYTES: usize = 48;
@@ -61,7 +61,7 @@ impl NetChanges {
     }
 }
 
-/// See the module's documentation.
+/// A dynamic filter's state table, with one key range cached.
 pub struct RangeRows {
     desc: TableDesc,
     schema: SchemaRef,
@@ -86,7 +86,7 @@ fn append_table_key(keys: &mut BinaryBuilder, key: &[u8]) {
     keys.append_value(rest);
 }
 
-/// The inverse of the table's order of parts.
+/// Converts a table key (vnode first) to a cache key (vnode last).
 pub fn from_table_key(key: &[u8]) -> Box<[u8]> {
     [&key[2..], &key[..2]].concat().into()
 }
@@ -150,7 +150,7 @@ impl RangeRows {
         Ok(NetChanges { keys, rows: Chunk::compacted(take_record_batch(all.batch(), &UInt32Array::from(picks))?, weights)? })
     }
 
-    /// Whether memory knows if there is a row with a key.
+    /// Whether a key is within the cached range.
     pub fn covers(&self, key: &[u8]) -> bool {
         self.range.start.as_slice() <= key && key < self.range.end.as_slice()
     }
@@ -160,7 +160,7 @@ impl RangeRows {
         self.cached.range::<[u8], _>((Bound::Included(from), Bound::Excluded(to.max(from)))).map(|(key, row)| (&**key, *row))
     }
 
-    /// How often the cache has a row.
+    /// The multiplicity of a cached row.
     pub fn weight(&self, key: &[u8]) -> i64 {
         self.cached.get(key).map_or(0, |row| self.arena.weight(*row))
     }

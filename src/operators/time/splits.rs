@@ -20,19 +20,19 @@ use eddyline_types::{Chunk, Error, Result, TableId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The split that statements count as.
+/// The name of the pseudo-split for DML statements.
 pub const STATEMENTS: &str = "INSERT";
 const DAY_MICROS: i64 = 86_400_000_000;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ReaderState {
-    /// Nothing is known of what waits.
+    /// The backlog is unknown.
     Silent,
     Reading,
     Ended,
 }
 
-/// See the module's documentation.
+/// Computes a watermark per split and detects idle splits.
 pub struct SplitWatermarks {
     node: WatermarkNode,
     expr: UnaryExpr,
@@ -43,18 +43,18 @@ pub struct SplitWatermarks {
     times: BTreeMap<String, i64>,
     /// The splits that are not idle, and when each was last busy.
     active: BTreeMap<String, u64>,
-    /// Splits that this shard has heard of.
+    /// Splits that this shard has seen.
     own: BTreeSet<String>,
     unsaved: BTreeSet<String>,
     high: i64,
     lateness: i64,
     /// The rows that are pushed do not advance the watermark yet.
     is_deferring: bool,
-    /// Where such rows take it once they are released.
+    /// The watermark that those rows produce once released.
     deferred: Option<i64>,
     /// The event time up to which this epoch releases them.
     released: i64,
-    /// Of the next chunk.
+    /// The split and length of each run of rows in the next chunk.
     runs: Vec<(String, usize)>,
     read_at: u64,
     told: Option<Watermark>,
@@ -239,7 +239,7 @@ impl Operator for SplitWatermarks {
     fn barrier(&mut self, barrier: &Barrier, cx: &mut OpContext) -> Result<()> {
         if self.table.is_none() {
             self.release_deferred()?;
-            // All statements that waited are in this epoch, so the barrier is the evidence.
+            // All queued statements are in this epoch, so the barrier proves that there is no backlog.
             let now = barrier_micros(barrier);
             if std::mem::replace(&mut self.reader, ReaderState::Reading) == ReaderState::Silent {
                 self.note_busy(STATEMENTS, now);

@@ -1,7 +1,7 @@
 //! The temporal join: looks rows up in another job's table, and keeps no copy of it.
 //!
-//! The rows of an epoch are joined at its barrier, so they see the table with all its changes of that epoch. If rows can be retracted, what was emitted
-//! for each is stored, and a retraction takes that back whatever the table holds by then. Of equal rows the newest goes first.
+//! An epoch's rows are joined at its barrier, so they see all changes to the table in that epoch. For retractable input the output is
+//! stored, so a retraction undoes it even if the table has changed. Among duplicates, the newest is retracted first.
 
 use super::OUTPUT_ROWS;
 use crate::join::pairs::Residual;
@@ -33,7 +33,7 @@ struct EmittedRows {
     copies: i64,
 }
 
-/// See the module's documentation.
+/// A processing-time lookup join.
 pub struct TemporalJoin {
     node: TemporalJoinNode,
     upstream: StateTable,

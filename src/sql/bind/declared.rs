@@ -1,4 +1,4 @@
-//! A type as written, with all that it says: built-in types with their modifiers, user-defined types, STRUCT and MAP.
+//! Declared types: built-in types with their modifiers, user-defined types, STRUCT and MAP.
 
 use super::names::{path, quoted};
 use super::query::refuse;

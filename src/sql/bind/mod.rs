@@ -1,4 +1,4 @@
-//! Trees to statements: names are looked up, types settled, plans made.
+//! The binder: resolves names, infers types and plans statements.
 //!
 //! Everything is a function of the tree and the [`BindContext`]: binding the same statement against the same catalog gives the same result.
 //!
@@ -76,13 +76,13 @@ pub(crate) struct Binder<'a> {
     bare: std::cell::Cell<Option<eddyline_types::ObjectId>>,
     /// Queries with FOR UPDATE. Their rows are bound when the parameter types are final.
     locking: RefCell<Vec<sqlparser::ast::Query>>,
-    /// The view whose query this is: it knows tables as they were when it was created.
+    /// The view being expanded. It sees tables with the columns that they had when it was created.
     viewing: Option<eddyline_types::ObjectId>,
     /// What unqualified names mean in the stored definition that is being bound.
     dependencies: Dependencies,
     /// The user of the statement. Inside a view, `context.user` is the view's owner.
     invoker: &'a str,
-    /// Views that are being expanded, to a limit.
+    /// The depth of view expansion.
     expanding: usize,
     /// The time zone of the session or view; `None`: UTC.
     zone: Option<Arc<str>>,

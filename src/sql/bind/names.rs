@@ -1,4 +1,4 @@
-//! What names in the catalog mean: relations by search path, and who may read them.
+//! Resolves relation names by search path and checks read privileges.
 
 use super::{Binder, output};
 use datafusion::logical_expr::{ScalarUDF, TableSource};
@@ -9,15 +9,14 @@ use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{Ident, ObjectName, Spanned};
 use std::sync::Arc;
 
-/// Schemas that are the system's.
 pub(crate) const SYSTEM_SCHEMAS: [&str; 3] = ["pg_catalog", "information_schema", "eddy_catalog"];
 
-/// A name as statements that are made up here write it.
+/// Quotes an identifier for generated SQL.
 pub(super) fn quoted(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
-/// A name in up to three parts, taken apart.
+/// A name with its optional schema.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Qualified {
     pub schema: Option<String>,
@@ -137,7 +136,7 @@ impl Binder<'_> {
                     .with_hint("Read its table: indexes are used by themselves."));
             }
             RelationKind::Source => {}
-            // Queries may read an index in the place of its table; what is kept up to date does not depend on it.
+            // A batch query may read an index instead of its table. A view must not depend on the index.
             RelationKind::Table | RelationKind::MaterializedView if !self.for_view => {
                 self.reads.borrow_mut().extend(self.context.catalog.indexes(relation.id).map(|r| r.id));
             }

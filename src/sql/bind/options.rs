@@ -1,4 +1,4 @@
-//! The options of views and tables: those that a stored view is read by, and warnings for those that have no effect.
+//! Options of views and tables, and warnings for those that have no effect.
 
 use crate::parse::{CreateViewTree, ObjectTree, Tree, parse};
 use crate::statement::Parsed;
@@ -9,7 +9,7 @@ const SECURITY_BARRIER: &str = "security_barrier";
 const SECURITY_INVOKER: &str = "security_invoker";
 pub(super) const SEARCH_PATH: &str = "search_path";
 
-/// What the WITH of a view says, beside its time zone.
+/// A view's WITH options, except its time zone.
 #[derive(Default)]
 pub(crate) struct ViewOptions {
     /// Its relations are read with the privileges of whoever reads the view.
@@ -46,7 +46,7 @@ impl ViewOptions {
         }
     }
 
-    /// Those in the definition of a relation.
+    /// Parses the options from a view's stored definition.
     pub fn of(view: &Relation) -> Self {
         if !matches!(view.kind, RelationKind::View | RelationKind::MaterializedView) {
             return ViewOptions::default();

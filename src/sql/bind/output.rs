@@ -1,4 +1,4 @@
-//! Names: of output columns as Postgres gives them, and near misses for hints.
+//! Output column names by PostgreSQL's rules, and spelling suggestions for hints.
 
 use crate::parse::fold;
 use sqlparser::ast::{Expr, Query, SelectItem, SetExpr};
@@ -6,7 +6,7 @@ use sqlparser::ast::{Expr, Query, SelectItem, SetExpr};
 /// Marks where a column name stops and the number that makes it unique inside the planner begins.
 const MARK: char = '\u{1}';
 
-/// A column name without what made it unique.
+/// A column name without its uniqueness suffix.
 pub(crate) fn shown(name: &str) -> &str {
     name.split(MARK).next().unwrap_or(name)
 }
@@ -16,7 +16,7 @@ pub(crate) fn unique(name: &str, number: usize) -> String {
     format!("{name}{MARK}{number}")
 }
 
-/// How a column without alias is called.
+/// The name of a column without an alias.
 pub(crate) fn column_name(expr: &Expr) -> String {
     figure(expr).map_or_else(|| "?column?".to_string(), |(name, _)| name)
 }

@@ -1,7 +1,7 @@
-//! Who may do what: every statement is checked when it is bound, and bound again when rights have changed.
+//! Privilege checks. Every statement is checked when it is bound, and is bound again after privileges change.
 //!
-//! [`check`] knows what each kind of statement needs. Rows that a query reads are checked where their relation is looked up ([`Binder::allow`]), for views with
-//! their owner's rights.
+//! [`check`] has the requirements of each kind of statement. Reads are checked when a relation is resolved ([`Binder::allow`]),
+//! inside a view with the privileges of its owner.
 
 use crate::bind::Binder;
 use crate::bind::ddl::functions;
@@ -17,7 +17,7 @@ use eddyline_types::{Error, ObjectId, Result, SqlState};
 use std::sync::Arc;
 
 impl Binder<'_> {
-    /// Refuses a user who has not this right.
+    /// Fails unless the user has the privilege.
     pub(crate) fn allow(&self, right: Right, object: &Object) -> Result<()> {
         if self.context.catalog.may(self.context.user, right, object) {
             return Ok(());
@@ -29,7 +29,7 @@ impl Binder<'_> {
             .with_hint(hint))
     }
 
-    /// Refuses a user who does not own this.
+    /// Fails unless the user owns the object.
     pub(super) fn own(&self, object: &Object) -> Result<()> {
         if self.context.catalog.owns(self.context.user, object) {
             return Ok(());
@@ -42,7 +42,7 @@ impl Binder<'_> {
         self.own(&Object::Relation(id))
     }
 
-    /// `table orders`, and as GRANT names it.
+    /// The object's description for errors (`table orders`), and its spelling in GRANT.
     fn shown_object(&self, object: &Object) -> (String, String) {
         match object {
             Object::Database => (format!("database {DEFAULT_DATABASE}"), format!("DATABASE {DEFAULT_DATABASE}")),
@@ -114,11 +114,11 @@ pub(super) fn check(binder: &Binder<'_>, bound: &Bound) -> Result<()> {
         Bound::Recover => only_superusers("let jobs of all users go on"),
         // The relations were checked when their names were looked up.
         Bound::Transaction(_) | Bound::CopyOut { .. } | Bound::Analyze { .. } | Bound::Explain { .. } => Ok(()),
-        // These end in statements of their own, which are checked.
+        // These run further statements, which are checked then.
         Bound::FindColumns { .. } | Bound::Replay { .. } | Bound::ExplainExecute { .. } | Bound::Prepare { .. } | Bound::Execute { .. } => {
             Ok(())
         }
-        // What concerns nobody but the session.
+        // These affect only the session.
         Bound::SetVariable { .. }
         | Bound::ShowVariable { .. }
         | Bound::ResetVariable { .. }
@@ -136,7 +136,7 @@ fn check_locking(binder: &Binder<'_>, locking: &[Locking]) -> Result<()> {
     locking.iter().try_for_each(|rows| binder.allow(Right::Update, &Object::Relation(rows.relation)))
 }
 
-/// Whether it may be put there was asked when its place was looked up.
+/// The CREATE privilege on the schema was checked when the name was resolved.
 fn check_create(binder: &Binder<'_>, create: &CreateRelation) -> Result<()> {
     if create.exists {
         return Ok(());
@@ -162,7 +162,7 @@ fn check_step(binder: &Binder<'_>, step: &DdlStep, ddl: &Ddl) -> Result<()> {
     }
 }
 
-/// That it is missing is said when it is looked for.
+/// A missing object is reported later, when it is looked up.
 fn own_if_there(binder: &Binder<'_>, object: Object) -> Result<()> {
     if binder.context.catalog.owner_of(&object).is_none() { Ok(()) } else { binder.own(&object) }
 }
@@ -258,7 +258,7 @@ pub(super) fn bind_rights(binder: &Binder<'_>, tree: &RightsTree) -> Result<Boun
             change(CatalogChange::SetMembers { is_given, roles: roles.clone(), members }, tag)
         }
         RightsTree::Rights { is_given, rights, on, roles } => {
-            // What some of them have not is no mistake if all of a schema are meant.
+            // With ALL ... IN SCHEMA, a privilege need not apply to every object.
             let is_exact = !matches!(on, Objects::AllIn(..));
             let mut all = Vec::new();
             for object in objects(binder, on)? {
@@ -306,7 +306,7 @@ pub(super) fn bind_rights(binder: &Binder<'_>, tree: &RightsTree) -> Result<Boun
     }
 }
 
-/// What a statement names.
+/// Resolves the objects of a statement.
 fn objects(binder: &Binder<'_>, named: &Objects) -> Result<Vec<Object>> {
     let catalog = binder.context.catalog;
     let there = |object: Object| match catalog.owner_of(&object) {

@@ -81,7 +81,7 @@ pub(crate) enum AlterAction {
     },
 }
 
-/// `None`: another statement, or an ALTER TABLE that is not about columns; nothing is then taken.
+/// Returns `None`, without consuming tokens, for other statements and other forms of ALTER TABLE.
 pub(super) fn parse_alter(c: &mut Cursor<'_>) -> Result<Option<AlterTree>> {
     let kinds = [("table", RelationKind::Table), ("source", RelationKind::Source)];
     let Some((_, kind)) = kinds.into_iter().find(|(word, _)| c.at_words(&["alter", word])) else { return Ok(None) };

@@ -16,7 +16,7 @@ pub(crate) enum CaptureTree {
     Verify { table: ObjectName },
 }
 
-/// `None`: something else.
+/// `None` if this is another statement.
 pub(super) fn parse_capture(c: &mut Cursor<'_>) -> Result<Option<CaptureTree>> {
     if c.eat_words(&["verify", "table"]) {
         return Ok(Some(CaptureTree::Verify { table: c.object_name()? }));

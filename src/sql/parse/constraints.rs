@@ -156,7 +156,7 @@ pub(super) fn deferral(c: &mut Cursor<'_>) -> Result<Deferral> {
     }
 }
 
-/// `COLLATE name`, if it follows. Text has one order.
+/// Skips `COLLATE name`. All text is ordered by code point.
 pub(super) fn skip_collation(c: &mut Cursor<'_>) -> Result<bool> {
     if !c.eat_words(&["collate"]) {
         return Ok(false);

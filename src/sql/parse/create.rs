@@ -26,10 +26,10 @@ pub(crate) struct CreateTree {
     pub if_not_exists: bool,
     pub name: ObjectName,
     pub columns: Vec<ColumnTree>,
-    /// Column names of PRIMARY KEY, wherever it stood.
+    /// The columns of PRIMARY KEY, from a column or table constraint.
     pub primary_key: Vec<Named>,
     pub key_name: Option<String>,
-    /// The others, wherever they stood.
+    /// All other column and table constraints.
     pub constraints: Vec<ConstraintTree>,
     pub likes: Vec<LikeTree>,
     /// ON CONFLICT.
@@ -51,13 +51,13 @@ pub(crate) struct CreateTree {
     pub from: Option<ObjectName>,
     /// `CREATE TABLE .. FROM source TABLE 'name'`.
     pub captured: Option<(ObjectName, String)>,
-    /// A star stands among the columns.
+    /// The column list contains `*`.
     pub has_star: bool,
     /// `CREATE SINK .. INTO table [(columns)]`.
     pub into: Option<(ObjectName, Vec<Named>)>,
     /// `CREATE SINK .. AS query`.
     pub query: Option<(Box<ast::Query>, String)>,
-    /// The statement before and after the place where its columns would be, if it names none and a schema has them.
+    /// If the columns must be discovered from a schema: the statement's text before and after the column list.
     pub without_columns: Option<(String, String)>,
 }
 
@@ -125,11 +125,11 @@ pub(crate) enum CopySource {
     Feed(Box<FeedTree>),
 }
 
-/// How a temporary table is asked for.
+/// The spellings of CREATE TEMPORARY.
 const TEMPORARY: [&[&str]; 6] =
     [&["temp"], &["temporary"], &["local", "temp"], &["local", "temporary"], &["global", "temp"], &["global", "temporary"]];
 
-/// `None`: not one of ours.
+/// `None` if this module does not parse the statement.
 pub(crate) fn parse_create(c: &mut Cursor<'_>) -> Result<Option<Tree>> {
     let or_replace = c.at_words(&["create", "or", "replace"]);
     let after: &[&str] = if or_replace { &["create", "or", "replace"] } else { &["create"] };
@@ -240,13 +240,13 @@ fn parse_query(c: &mut Cursor<'_>) -> Result<(Box<ast::Query>, String)> {
     Ok((query, c.text()[start..c.byte()].trim_end().to_string()))
 }
 
-/// Where EMIT ends a query, which would take it for an alias.
+/// The position of an EMIT clause, which sqlparser would take for an alias.
 fn emit_position(tokens: &[TokenWithSpan]) -> Option<usize> {
     let is_at = |at: usize, words: &[&str]| tokens[at..].iter().take(words.len()).map(super::word).eq(words.iter().copied());
     (0..tokens.len()).find(|at| is_at(*at, &EMIT_ON_CLOSE) || is_at(*at, &EMIT_IMMEDIATELY) && at + 2 == tokens.len())
 }
 
-/// The query that the next `length` tokens are, and its text.
+/// Parses the next `length` tokens as a query. Also returns its text.
 fn query_of(c: &mut Cursor<'_>, length: usize) -> Result<(Box<ast::Query>, String)> {
     let (start, tokens) = (c.byte(), &c.rest()[..length]);
     let mut inner = Cursor::new(c.text(), c.positions(), tokens);
@@ -352,7 +352,7 @@ fn parse_relation(c: &mut Cursor<'_>, kind: RelationKind, temporary: bool) -> Re
             if has_no_columns && kind != RelationKind::Sink && (has_schema || tree.captured.is_some()) {
                 let (start, end) = c.byte_range();
                 let after = &c.text()[columns_at..end];
-                // A star stands for them.
+                // `*` stands for the discovered columns.
                 let star = after.trim_start().strip_prefix('*').map(|rest| rest.trim_start().trim_start_matches(','));
                 let (before, after) = (&c.text()[start..columns_at], star.unwrap_or(after));
                 let (open, close) = if has_list { ("", others) } else { (" (", ")") };
@@ -598,7 +598,7 @@ fn option_list(c: &mut Cursor<'_>, takes_flags: bool) -> Result<BTreeMap<String,
     }
 }
 
-/// DROP SOURCE, TABLE, VIEW, MATERIALIZED VIEW, SINK; `None`: something else.
+/// DROP of any kind of relation; `None` if this is another statement.
 pub(crate) fn parse_drop(c: &mut Cursor<'_>) -> Result<Option<Tree>> {
     let kinds = [
         (&["drop", "source"][..], RelationKind::Source),

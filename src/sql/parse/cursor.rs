@@ -1,4 +1,4 @@
-//! A place in a statement's tokens, with what hand-written parsing needs.
+//! A cursor over a statement's tokens, for the hand-written parsers.
 
 use super::dialect::Postgres;
 use super::text::{self, Positions};
@@ -168,12 +168,12 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// Lets sqlparser parse from the next token on and goes on behind what it took.
+    /// Runs sqlparser at the next token and advances past what it consumed.
     pub(crate) fn sqlparser<T>(&mut self, parse: impl FnOnce(&mut Parser<'_>) -> Result<T, ParserError>) -> Result<T> {
         self.sqlparser_until(self.rest().len(), parse)
     }
 
-    /// The same for one element of a list, without a look at the others: the parser takes a copy of all that it is given.
+    /// The same for one list element. Only its tokens are passed, because sqlparser copies its input.
     pub(crate) fn sqlparser_element<T>(&mut self, parse: impl Fn(&mut Parser<'_>) -> Result<T, ParserError>) -> Result<T> {
         self.sqlparser_before(|_| false, parse)
     }
@@ -202,7 +202,7 @@ impl<'a> Cursor<'a> {
             depth == 0 && (t.token == Token::Comma || ends(at))
         });
         match end {
-            // What is wrong is said with all the text behind it.
+            // On failure, parse again with all remaining tokens for an accurate error.
             Some(end) => self.sqlparser_until(end, &parse).or_else(|_| self.sqlparser(parse)),
             None => self.sqlparser(parse),
         }
@@ -215,7 +215,7 @@ impl<'a> Cursor<'a> {
         let mut parser = Parser::new(&dialect).with_recursion_limit(RECURSION_LIMIT).with_tokens_with_locations(rest.to_vec());
         match parse(&mut parser) {
             Ok(tree) => {
-                // The parser names the token before its place; a count of what is left says the same without a special case at the start.
+                // Count the unconsumed tokens: the parser's own index is that of the previous token, which needs a special case at the start.
                 let mut left = beyond;
                 while parser.next_token().token != Token::EOF {
                     left += 1;

@@ -4,7 +4,6 @@ use super::Cursor;
 use eddyline_types::Result;
 use sqlparser::tokenizer::Token;
 
-/// One of them.
 #[derive(Clone, Debug)]
 pub(crate) enum DatabaseTree {
     Create { name: String, owner: Option<String>, if_not_exists: bool },
@@ -32,7 +31,7 @@ pub(super) fn parse(c: &mut Cursor<'_>) -> Result<Option<DatabaseTree>> {
         let option = c.identifier()?;
         c.eat(&Token::Eq);
         let value = if c.peek().is_some_and(|next| matches!(next.token, Token::Word(_))) { c.identifier()? } else { c.string()? };
-        // What every database has anyway.
+        // Accept only values that match the fixed settings of every database.
         let accepted: &[&str] = match option.as_str() {
             "owner" => {
                 owner = Some(value);

@@ -22,10 +22,10 @@ const NEEDS_AS: [Keyword; 38] = [
     Keyword::VARYING, Keyword::WHERE, Keyword::WINDOW, Keyword::WITH, Keyword::WITHIN, Keyword::WITHOUT, Keyword::YEAR,
 ];
 
-/// See the module's documentation.
+/// The PostgreSQL dialect with corrected precedence and additional expression syntax.
 #[derive(Debug, Default)]
 pub(crate) struct Postgres {
-    /// The statement speaks of SYSTEM_TIME: in others `at` and `before` may name tables.
+    /// The statement contains SYSTEM_TIME. In other statements `at` and `before` may be table names.
     pub has_versions: bool,
 }
 
@@ -121,7 +121,7 @@ macro_rules! as_stock {
 }
 
 impl Dialect for Postgres {
-    /// The parser asks for some things by the dialect's type.
+    /// sqlparser enables some syntax by the dialect's type ID.
     fn dialect(&self) -> TypeId {
         TypeId::of::<PostgreSqlDialect>()
     }

@@ -8,13 +8,13 @@ use sqlparser::ast::ObjectName;
 use sqlparser::tokenizer::Token;
 use std::collections::BTreeMap;
 
-/// What is to be followed, and how.
+/// A parsed SUBSCRIBE or subscription cursor.
 #[derive(Clone, Debug)]
 pub(crate) struct FeedTree {
     pub name: ObjectName,
     pub begin: FeedBegin,
     pub has_progress: bool,
-    /// The last epoch that is told.
+    /// The last epoch to deliver.
     pub upto: Option<u64>,
     /// A cursor over a subscription, whose rows are as RisingWave gives them.
     pub is_subscription: bool,
@@ -115,7 +115,7 @@ pub(super) fn parse_subscription(c: &mut Cursor<'_>) -> Result<SubscriptionTree>
     Ok(SubscriptionTree { name, if_not_exists, of, options })
 }
 
-/// `WITH (timeout = '1s')` behind FETCH: the text.
+/// The value of FETCH's `WITH (timeout = '1s')`.
 pub(super) fn parse_timeout(c: &mut Cursor<'_>) -> Result<Option<String>> {
     if !c.eat_words(&["with"]) {
         return Ok(None);

@@ -1,4 +1,4 @@
-//! `(row).*`, which sqlparser does not take from Postgres: the star becomes a field with a name that nobody can write.
+//! `(row).*`, which sqlparser's PostgreSQL dialect lacks. The star is rewritten to a field with a reserved name.
 
 use sqlparser::ast::{AccessExpr, Expr};
 use sqlparser::keywords::Keyword;
@@ -7,7 +7,7 @@ use sqlparser::tokenizer::{Token, TokenWithSpan, Word};
 /// The name of such a field.
 const ALL: &str = "\u{3}";
 
-/// The tokens with stars behind brackets as names.
+/// Rewrites each `.*` after a parenthesis.
 pub(super) fn with_stars_named(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     for at in 2..tokens.len() {
         if tokens[at].token == Token::Mul && tokens[at - 1].token == Token::Period && tokens[at - 2].token == Token::RParen {
@@ -17,7 +17,7 @@ pub(super) fn with_stars_named(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithS
     tokens
 }
 
-/// The row whose fields are all wanted.
+/// The `row` of `(row).*`.
 pub(crate) fn spread(expr: &Expr) -> Option<&Expr> {
     match expr {
         Expr::CompoundFieldAccess { root, access_chain } => match access_chain.as_slice() {

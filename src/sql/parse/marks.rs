@@ -46,7 +46,7 @@ fn mark(name: &str) -> Token {
     Token::make_word(name, Some('"'))
 }
 
-/// A keyword in lower case, or one of the signs that rules look at.
+/// A keyword in lower case, or a punctuation token that the rules match.
 fn spelling(token: &TokenWithSpan) -> String {
     match &token.token {
         sign @ (Token::LParen
@@ -73,7 +73,7 @@ enum Awaited {
     RecordColumns,
 }
 
-/// What is known inside one pair of brackets.
+/// The rewriter's state for one level of brackets.
 #[derive(Default)]
 struct Bracket {
     /// The position of its first token in the output.
@@ -196,7 +196,7 @@ fn exclude(window: &mut Vec<TokenWithSpan>, start: usize, what: &str) {
     }
 }
 
-/// Whether what follows a token is no name that the token still waits for.
+/// Whether a token can end an operand, so that the next word is not a name that belongs to it.
 fn ends_operand(last: Option<&TokenWithSpan>) -> bool {
     last.is_some_and(|last| match last.token {
         Token::Word(_) => !matches!(word(last).as_str(), "from" | "join" | "as" | "on" | "and" | "or" | "not" | "only" | "lateral"),

@@ -75,8 +75,8 @@ pub const MAX_ARITHMETIC: usize = 250;
 /// Set operations that a statement may have.
 pub const MAX_SET_OPERATIONS: usize = 500;
 
-/// Tables, functions and subqueries in FROM, with common table expressions: each may be a step deeper in the plan, and what plans joins looks at all
-/// pairs of them.
+/// Maximum tables, functions, subqueries and common table expressions in FROM.
+/// Each may add a level to the plan, and join planning considers all pairs.
 pub const MAX_RELATIONS: usize = 500;
 
 /// Columns of a result, as in Postgres.
@@ -85,7 +85,7 @@ pub const MAX_ITEMS: usize = 1664;
 /// Columns of a table, as in Postgres.
 pub const MAX_COLUMNS: usize = 1600;
 
-/// Parts of a name with dots; more than any name can have, few enough to be told from a name.
+/// Maximum parts of a dotted name. It exceeds what any valid name has.
 const MAX_PARTS: usize = 16;
 
 /// Tables that one SELECT may join: the planner's work grows with their cube.
@@ -100,7 +100,7 @@ const STACK_BYTES: usize = 256 << 20;
 /// A statement's tree.
 #[derive(Clone, Debug)]
 pub(crate) enum Tree {
-    /// As sqlparser has it.
+    /// A statement parsed by sqlparser.
     Sql(Box<Statement>),
     /// CREATE SOURCE, TABLE, SINK.
     Create(Box<CreateTree>),
@@ -113,7 +113,7 @@ pub(crate) enum Tree {
         names: Vec<ObjectName>,
         cascade: bool,
     },
-    /// SHOW of our own things, DESCRIBE.
+    /// SHOW of catalog objects and jobs; DESCRIBE.
     Show(ShowTree),
     /// FLUSH.
     Flush,
@@ -131,14 +131,14 @@ pub(crate) enum Tree {
     Verify {
         view: ObjectName,
     },
-    /// BEGIN and its kin.
+    /// Transaction control.
     Transaction(TransactionTree),
     /// CREATE and DROP DATABASE.
     Database(DatabaseTree),
-    /// EXPLAIN of a statement of ours.
+    /// EXPLAIN.
     Explain {
         inner: Box<Parsed>,
-        /// Run it, too.
+        /// ANALYZE.
         analyze: bool,
         /// FORMAT JSON.
         json: bool,
@@ -178,7 +178,7 @@ pub(crate) enum Tree {
     },
     /// Secrets, connections, options of connectors.
     Object(Box<objects::ObjectTree>),
-    /// What there is nothing to do for.
+    /// A statement that is accepted and has no effect.
     Nothing {
         tag: &'static str,
     },
@@ -209,12 +209,12 @@ pub(crate) fn on_big_stack<T>(f: impl FnOnce() -> T) -> T {
     stacker::maybe_grow(128 << 20, STACK_BYTES, f)
 }
 
-/// Splits a text into statements and parses each. Stops at the first syntax error, as Postgres does: then nothing of the text is carried out.
+/// Splits a text into statements and parses each. As in PostgreSQL, one syntax error rejects the whole text.
 pub fn parse(text: &str) -> Result<Vec<Parsed>> {
     parse_within(text, |_| Ok(()))
 }
 
-/// The same; before the work begins it tells how many bytes of memory that may take, and gives up if there is no room for them.
+/// Like `parse`, but first calls `room` with the estimated memory in bytes, and fails if that fails.
 pub fn parse_within(text: &str, room: impl FnOnce(usize) -> Result<()>) -> Result<Vec<Parsed>> {
     if text.len() > MAX_TEXT {
         return Err(Error::user(SqlState::LIMIT_EXCEEDED, format!("a statement may have at most {MAX_TEXT} bytes")));
@@ -240,7 +240,7 @@ fn tokenized(text: &str) -> Result<(Arc<Positions>, Vec<TokenWithSpan>)> {
     Ok((positions, tokens))
 }
 
-/// The statements of a text, without a short way for long ones.
+/// Parses a text without the bulk INSERT fast path.
 fn parse_statements(text: &str) -> Result<Vec<Parsed>> {
     let (positions, tokens) = tokenized(text)?;
     let mut statements = Vec::new();
@@ -322,7 +322,7 @@ fn parse_tree(c: &mut Cursor<'_>) -> Result<Tree> {
     } else if c.eat_words(&["reset"]) {
         return parse_reset(c);
     } else if c.at_words(&["vacuum"]) {
-        // Compaction does it all the time, but for what costs more than it brings.
+        // Background compaction covers plain VACUUM. Only FULL forces the compactions that it skips.
         let all = c.at_words(&["vacuum", "full"]) || c.rest().iter().take_while(|t| t.token != Token::RParen).any(|t| word(t) == "full");
         c.skip_all();
         return Ok(if all { Tree::Compact } else { Tree::Nothing { tag: "VACUUM" } });
@@ -351,7 +351,7 @@ fn parse_extension(c: &mut Cursor<'_>) -> Result<Tree> {
     Ok(Tree::Nothing { tag: "CREATE EXTENSION" })
 }
 
-/// INSERT, also with OVERRIDING SYSTEM VALUE, which sqlparser does not know: the tree says `overwrite` then, which is Hive's.
+/// INSERT. sqlparser lacks OVERRIDING SYSTEM VALUE, so the clause is stored in Hive's `overwrite` flag.
 fn parse_insert(c: &mut Cursor<'_>) -> Result<Statement> {
     let overriding = c.rest().windows(3).position(|w| word(&w[0]) == "overriding" && word(&w[2]) == "value");
     let Some(at) = overriding else { return c.sqlparser(|p| p.parse_statement()) };
@@ -369,7 +369,7 @@ fn parse_insert(c: &mut Cursor<'_>) -> Result<Statement> {
     Ok(statement)
 }
 
-/// A word in small letters; empty: something else.
+/// A word in lower case; empty for other tokens.
 fn word(token: &TokenWithSpan) -> String {
     match &token.token {
         Token::Word(w) if w.quote_style.is_none() => w.value.to_lowercase(),
@@ -377,7 +377,7 @@ fn word(token: &TokenWithSpan) -> String {
     }
 }
 
-/// Statements that sqlparser would refuse with a syntax error although they are known: say their name.
+/// The name of a known but unsupported statement, for which sqlparser would report a syntax error.
 fn refused_statement(c: &Cursor<'_>) -> Option<&'static str> {
     [
         (&["alter", "materialized", "view"][..], "ALTER MATERIALIZED VIEW"),
@@ -394,7 +394,7 @@ fn parse_explain(c: &mut Cursor<'_>) -> Result<Tree> {
     let (mut analyze, mut json) = (c.eat_words(&["analyze"]), false);
     c.eat_words(&["verbose"]);
     if c.eat(&Token::LParen) {
-        // The other options choose among what is all shown here.
+        // Other options select details that are always shown.
         while !c.eat(&Token::RParen) {
             if c.eat_words(&["analyze"]) {
                 analyze = !c.at_words(&["false"]) && !c.at_words(&["off"]);
@@ -418,7 +418,7 @@ fn parse_explain(c: &mut Cursor<'_>) -> Result<Tree> {
     Ok(Tree::Explain { inner: Box::new(inner), analyze, json })
 }
 
-/// The statement inside EXPLAIN or PREPARE, which is neither itself.
+/// The statement inside EXPLAIN or PREPARE, which cannot be nested.
 fn parse_inner(c: &mut Cursor<'_>) -> Result<Parsed> {
     if c.at_words(&["explain"]) || c.at_words(&["prepare"]) {
         return Err(c.syntax_error());
@@ -595,7 +595,7 @@ pub(crate) fn too_deep() -> Error {
         .with_hint("Write long chains of OR as IN (...), or split the statement.")
 }
 
-/// Refuses trees whose later recursive treatment would need too much stack, after chains of AND and OR were balanced.
+/// Balances chains of AND and OR, then rejects trees that are too deep for later recursive passes.
 pub(crate) fn check_depth(node: &mut (impl ast::Visit + ast::VisitMut)) -> Result<()> {
     struct Balance;
     impl ast::VisitorMut for Balance {

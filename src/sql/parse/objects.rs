@@ -1,4 +1,4 @@
-//! Secrets, connections, and other options for a connector that runs.
+//! Dispatches DDL on catalog objects, and parses secrets, connections and connector options.
 
 use super::alter::{self, AlterTree};
 use super::create::options;
@@ -16,7 +16,7 @@ use sqlparser::ast::ObjectName;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 use std::collections::BTreeMap;
 
-/// A statement about one of them.
+/// A statement about a catalog object or the system.
 #[derive(Clone, Debug)]
 pub(crate) enum ObjectTree {
     /// `CREATE SECRET name [WITH (backend = 'meta')] AS 'value'`; `ALTER SECRET name AS 'value'`.
@@ -71,7 +71,7 @@ pub(crate) enum ObjectTree {
     },
     /// `ALTER SYSTEM DRAIN | REMOVE | PROMOTE NODE n`.
     Node(NodeOrder),
-    /// ALTER TABLE but for its name and its connector.
+    /// ALTER TABLE of columns and constraints.
     AlterTable(AlterTree),
     /// CREATE INDEX.
     CreateIndex(IndexTree),
@@ -90,10 +90,10 @@ pub(crate) enum ObjectTree {
     },
     /// Users.
     Role(RoleTree),
-    /// What they may do.
+    /// GRANT, REVOKE and ownership.
     Rights(RightsTree),
     Capture(super::CaptureTree),
-    /// REFRESH MATERIALIZED VIEW: it is up to date.
+    /// REFRESH MATERIALIZED VIEW, which has no effect because views are always current.
     Refresh {
         name: ObjectName,
     },
@@ -169,7 +169,7 @@ fn parse_parallelism(c: &mut Cursor<'_>) -> Result<Option<ObjectTree>> {
     Ok(Some(ObjectTree::Parallelism { name, shards, if_exists }))
 }
 
-/// `None`: something else.
+/// `None` if this is another statement.
 pub(super) fn parse_object(c: &mut Cursor<'_>) -> Result<Option<Tree>> {
     if let Some(capture) = super::capture::parse_capture(c)? {
         return Ok(tree(ObjectTree::Capture(capture)));
@@ -324,7 +324,7 @@ pub(super) fn parse_object(c: &mut Cursor<'_>) -> Result<Option<Tree>> {
     Ok(None)
 }
 
-/// `ALTER ... name VERB`, and nothing more: the verbs may be names in other statements. They are skipped if so.
+/// Consumes `name VERB` only if the statement ends there, because the verbs may be names in other statements.
 pub(super) fn named_and<'v>(c: &mut Cursor<'_>, verbs: &[&'v str]) -> Option<(ObjectName, &'v str)> {
     let mut ahead = c.clone();
     ahead.next();

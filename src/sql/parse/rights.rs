@@ -7,14 +7,14 @@ use eddyline_types::{Result, SqlState};
 use sqlparser::ast::{self, ObjectName};
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
-/// A statement about rights.
+/// A statement that changes privileges, role membership or ownership.
 #[derive(Clone, Debug)]
 pub(crate) enum RightsTree {
-    /// `GRANT rights ON objects TO roles`, or REVOKE; `rights`: `None` for ALL.
+    /// `GRANT privileges ON objects TO roles`, or REVOKE. `None` stands for ALL.
     Rights { is_given: bool, rights: Option<Vec<Right>>, on: Objects, roles: Vec<String> },
     /// `GRANT roles TO members`, or REVOKE.
     Members { is_given: bool, roles: Vec<String>, members: Vec<String> },
-    /// `ALTER DEFAULT PRIVILEGES [FOR ROLE owners] [IN SCHEMA schemas] GRANT rights ON kind TO roles`, or REVOKE.
+    /// `ALTER DEFAULT PRIVILEGES [FOR ROLE owners] [IN SCHEMA schemas] GRANT privileges ON kind TO roles`, or REVOKE.
     Later { is_given: bool, rights: Option<Vec<Right>>, kind: LaterKind, owners: Vec<String>, schemas: Vec<String>, roles: Vec<String> },
     /// `ALTER .. name OWNER TO owner`.
     Owner { of: Objects, owner: String, if_exists: bool },
@@ -23,11 +23,11 @@ pub(crate) enum RightsTree {
 /// Objects as a statement names them.
 #[derive(Clone, Debug)]
 pub(crate) enum Objects {
-    /// Relations but functions; `None`: of any kind.
+    /// Relations other than functions; `None`: of any kind.
     Relations(Option<RelationKind>, Vec<ObjectName>),
-    /// With the types of their arguments, if they were said.
+    /// With their argument types, if given.
     Functions(Vec<(ObjectName, Option<Vec<ast::DataType>>)>),
-    /// ALL TABLES IN SCHEMA and its kin.
+    /// `ALL ... IN SCHEMA`.
     AllIn(&'static [RelationKind], Vec<String>),
     Schemas(Vec<String>),
     Secrets(Vec<String>),
@@ -46,7 +46,7 @@ const RELATIONS: &[(&[&str], RelationKind)] = &[
     (&["type"], RelationKind::Type),
 ];
 
-/// As Postgres, ALL TABLES means everything that has rows.
+/// As in PostgreSQL, ALL TABLES covers every relation that has rows.
 const ALL: &[(&str, &[RelationKind])] = &[
     ("tables", &[RelationKind::Table, RelationKind::View, RelationKind::MaterializedView, RelationKind::Source]),
     ("sequences", &[RelationKind::Sequence]),
@@ -54,7 +54,7 @@ const ALL: &[(&str, &[RelationKind])] = &[
     ("routines", &[RelationKind::Function]),
 ];
 
-/// `None`: something else.
+/// `None` if this is another statement.
 pub(super) fn parse_rights(c: &mut Cursor<'_>) -> Result<Option<RightsTree>> {
     if c.eat_words(&["alter", "default", "privileges"]) {
         return parse_later(c).map(Some);
@@ -133,7 +133,7 @@ fn parse_end(c: &mut Cursor<'_>) -> Result<()> {
     if c.eat_words(&["granted", "by"]) {
         c.identifier()?;
     }
-    // Nobody has given on what is taken away.
+    // Without grant options there are no dependent privileges.
     let _ = c.eat_words(&["cascade"]) || c.eat_words(&["restrict"]);
     Ok(())
 }
@@ -171,7 +171,7 @@ fn right(c: &Cursor<'_>, name: &str) -> Result<Right> {
 
 /// What follows ON: a kind, and names.
 fn parse_named(c: &mut Cursor<'_>) -> Result<Objects> {
-    // A table may be called as a kind is.
+    // A table's name may equal the keyword of an object kind.
     let is_kind = |c: &Cursor<'_>| !matches!(c.rest().get(1).map(|t| &t.token), Some(Token::Comma | Token::Period)) && c.rest().len() > 3;
     if !is_kind(c) {
         return Ok(Objects::Relations(None, names(c)?));
@@ -223,7 +223,7 @@ fn function(c: &mut Cursor<'_>) -> Result<(ObjectName, Option<Vec<ast::DataType>
     let mut types = Vec::new();
     while !c.eat(&Token::RParen) {
         c.eat_words(&["in"]);
-        // The name of an argument reads as a type of that name.
+        // An argument's name parses as a custom type.
         let first = c.sqlparser_element(|p| p.parse_data_type())?;
         types.push(if c.at(&Token::Comma) || c.at(&Token::RParen) { first } else { c.sqlparser_element(|p| p.parse_data_type())? });
         c.eat(&Token::Comma);

@@ -18,16 +18,15 @@ pub(crate) enum RoleTree {
     DropToken { name: String, if_exists: bool },
 }
 
-/// What follows a user's name.
+/// The options of CREATE ROLE and ALTER ROLE.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SaidOfRole {
     pub password: Option<String>,
-    /// A time.
     pub valid_until: Option<String>,
     pub options: RoleOptions,
 }
 
-/// `None`: something else.
+/// `None` if this is another statement.
 pub(super) fn parse_role(c: &mut Cursor<'_>) -> Result<Option<RoleTree>> {
     for (noun, is_user) in [("user", true), ("role", false)] {
         if c.eat_words(&["create", noun]) {
@@ -67,7 +66,7 @@ pub(super) fn parse_role(c: &mut Cursor<'_>) -> Result<Option<RoleTree>> {
 
 fn parse_options(c: &mut Cursor<'_>) -> Result<SaidOfRole> {
     let (mut password, mut options, mut valid_until) = (None, RoleOptions { keeps_password: true, ..RoleOptions::default() }, None);
-    // What superusers may do anyway, and nobody else.
+    // An attribute that only superusers have here.
     let mut of_superusers = None;
     c.eat_words(&["with"]);
     while let Some(word) = c.peek_word() {

@@ -1,4 +1,4 @@
-//! Long INSERTs of constants. A tree for each value would take hundreds of times the text's size, so its rows are read as those of a COPY.
+//! The fast path for long INSERTs of constants. An AST would take hundreds of times the text's size, so rows are scanned as in COPY.
 
 use super::{Positions, Tree, parse_statements};
 use crate::statement::Parsed;
@@ -8,7 +8,7 @@ use eddyline_types::{Error, Result, value_parse};
 use sqlparser::ast::{self, ObjectName, SetExpr};
 use std::sync::Arc;
 
-/// Bytes of text from which on it pays.
+/// Minimum statement length for the fast path, in bytes.
 const LONG: usize = 4000;
 
 /// INSERT INTO name (columns) VALUES and constants only.
@@ -29,7 +29,6 @@ pub(crate) struct Rows {
     starts: Vec<u32>,
 }
 
-/// One column of them.
 #[derive(Debug)]
 struct Constants {
     texts: StringArray,
@@ -56,7 +55,7 @@ impl Rows {
         self.starts.len()
     }
 
-    /// A column's values in a type. Else they have to be planned, to be cast or refused: the row at which that may show.
+    /// Converts a column to a type. `Err` has a row that the planner must cast or reject.
     pub fn column(&self, column: usize, to: &DataType) -> std::result::Result<ArrayRef, usize> {
         use DataType as T;
         let Constants { texts, kinds: [whole, numbers, booleans] } = &self.columns[column];
@@ -76,7 +75,7 @@ impl Rows {
         value_parse::parse_column(to, &texts).map_err(|_| texts.iter().position(is_wrong).unwrap_or(0))
     }
 
-    /// The statement with its first rows left out: positions stay what they are.
+    /// The statement with only one row. Earlier rows are blanked, so error positions are preserved.
     fn with_row_only(&self, text: &str, row: usize) -> String {
         let (first, this) = (self.starts[0] as usize, self.starts[row] as usize);
         let end = self.starts.get(row + 1).map_or(text.len(), |next| *next as usize);
@@ -97,7 +96,7 @@ impl RowsTree {
         single(parse_statements(&self.rows.with_row_only(&parsed.text, row))?, parsed)
     }
 
-    /// The statement with a tree.
+    /// The statement parsed without the fast path.
     pub fn planned(&self, parsed: &Parsed) -> Result<Parsed> {
         single(parse_statements(&parsed.text)?, parsed)
     }
@@ -108,11 +107,11 @@ fn single(mut statements: Vec<Parsed>, of: &Parsed) -> Result<Parsed> {
     Ok(Parsed { offset: of.offset, positions: of.positions.clone(), ..one })
 }
 
-/// A text that is one long INSERT of constants; `None`: anything else, wrong ones too.
+/// Parses a text that is one long INSERT of constants. `None` for anything else, including invalid syntax.
 pub(super) fn long_insert(text: &str) -> Option<Parsed> {
     let is_insert = text.len() >= LONG && text.trim_start().get(..6)?.eq_ignore_ascii_case("insert");
     let first = if is_insert { first_row(text)? } else { return None };
-    // What stands before the rows is parsed as always.
+    // The part before the rows uses the normal parser.
     let head = parse_statements(&format!("{}(NULL)", &text[..first])).ok()?.pop()?;
     let Tree::Sql(statement) = head.tree else { return None };
     let ast::Statement::Insert(insert) = *statement else { return None };
@@ -135,7 +134,7 @@ pub(super) fn long_insert(text: &str) -> Option<Parsed> {
     })
 }
 
-/// The place behind VALUES, outside parentheses and names in quotes.
+/// The offset after the first VALUES outside parentheses and quoted names.
 fn first_row(text: &str) -> Option<usize> {
     let bytes = text.as_bytes();
     let (mut at, mut depth) = (0, 0);
@@ -221,7 +220,7 @@ impl Scanner<'_> {
         self.eat(byte).then_some(())
     }
 
-    /// Takes a constant; its text is put into `own`.
+    /// Scans a constant and writes its text to `own`.
     fn constant(&mut self, own: &mut String) -> Option<Kind> {
         own.clear();
         self.skip_blanks();
@@ -234,7 +233,7 @@ impl Scanner<'_> {
                 let digits = written.strip_prefix('-').unwrap_or(written);
                 let (whole, fraction) = digits.split_once('.').unwrap_or((digits, "0"));
                 let are_digits = |part: &str| !part.is_empty() && part.bytes().all(|c| c.is_ascii_digit());
-                // Others (`1e3`, `007`, `.5`, `- 1`, `-0`) are rare, and some are written differently afterwards.
+                // Other forms (`1e3`, `007`, `.5`, `- 1`, `-0`) are rare, and some differ from their canonical text.
                 let plain = are_digits(whole) && are_digits(fraction) && (whole == "0" || !whole.starts_with('0')) && written != "-0";
                 self.at += length;
                 own.push_str(written);

@@ -6,7 +6,7 @@ use eddyline_types::Result;
 use sqlparser::ast::{self, ObjectName};
 use sqlparser::tokenizer::Token;
 
-/// What is said of a sequence; what is not said keeps its default, or what it was.
+/// The options of a sequence. Omitted ones keep their default or previous value.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SequenceOptions {
     pub data_type: Option<ast::DataType>,
@@ -33,7 +33,7 @@ pub(crate) struct Numbered {
     pub options: SequenceOptions,
 }
 
-/// The options up to what is none.
+/// Parses options up to the first token that starts none.
 pub(super) fn parse_options(c: &mut Cursor<'_>) -> Result<SequenceOptions> {
     let mut options = SequenceOptions::default();
     loop {
@@ -74,7 +74,7 @@ fn number(c: &mut Cursor<'_>) -> Result<i64> {
     signed_count(c)?.ok_or_else(|| c.syntax_error())
 }
 
-/// The type that SERIAL and its kin stand for.
+/// The integer type of SMALLSERIAL, SERIAL and BIGSERIAL.
 pub(super) fn serial(data_type: &ast::DataType) -> Option<ast::DataType> {
     let ast::DataType::Custom(name, _) = data_type else { return None };
     match name.to_string().to_lowercase().as_str() {

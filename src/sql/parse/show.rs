@@ -5,7 +5,6 @@ use eddyline_protocol::RelationKind;
 use eddyline_types::Result;
 use sqlparser::ast::ObjectName;
 
-/// What is to be shown.
 #[derive(Clone, Debug)]
 pub(crate) enum ShowTree {
     /// SHOW TABLES, SOURCES, VIEWS, MATERIALIZED VIEWS, SINKS [FROM schema].
@@ -19,7 +18,7 @@ pub(crate) enum ShowTree {
     /// SHOW SCHEMAS, DATABASES.
     Schemas,
     Databases,
-    /// SHOW INDEXES and others that exist nowhere yet: no rows.
+    /// SHOW INDEXES and other listings that are accepted and return no rows.
     Nothing,
     /// SHOW CREATE kind name.
     Create {

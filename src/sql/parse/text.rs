@@ -16,7 +16,7 @@ pub(crate) struct Positions {
     lines: Vec<u32>,
     /// The byte offset of every [`STRIDE`]th character.
     marks: Vec<usize>,
-    /// All characters.
+    /// The total number of characters.
     chars: u32,
     text: String,
 }
@@ -83,7 +83,7 @@ pub(crate) fn near(token: Option<&TokenWithSpan>, positions: &Positions, text: &
     }
 }
 
-/// A parser's error, by the place that it names at its end.
+/// Converts a sqlparser error, using the location at the end of its message.
 pub(crate) fn parser_error(error: ParserError, tokens: &[TokenWithSpan], current: usize, positions: &Positions, text: &str) -> Error {
     let message = match error {
         ParserError::RecursionLimitExceeded => return super::too_deep(),

@@ -6,10 +6,9 @@ use eddyline_types::Result;
 use sqlparser::ast::ObjectName;
 use sqlparser::tokenizer::Token;
 
-/// One of them.
 #[derive(Clone, Debug)]
 pub(crate) enum TransactionTree {
-    /// It names no relation.
+    /// A statement that needs no name resolution.
     Ready(TransactionStatement),
     Lock {
         tables: Vec<ObjectName>,

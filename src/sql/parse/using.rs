@@ -1,4 +1,4 @@
-//! `JOIN ... USING (k) AS j`, which sqlparser does not know: the alias becomes one more column of the list, under a name that nobody can write.
+//! `JOIN ... USING (k) AS j`, which sqlparser lacks. The alias is rewritten to an extra USING column with a reserved prefix.
 
 use sqlparser::keywords::Keyword;
 use sqlparser::tokenizer::{Token, TokenWithSpan, Word};

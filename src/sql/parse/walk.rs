@@ -1,9 +1,9 @@
-//! Walks through syntax trees. sqlparser's traversal is generic and long: each type of visitor, and each type that one can end with, would compile all of it again.
+//! AST traversal through trait objects. sqlparser's generic traversal is large, and would be compiled again for each visitor and break type.
 
 use sqlparser::ast::{self, Visit, VisitMut, Visitor, VisitorMut};
 use std::ops::ControlFlow;
 
-/// Shows a visitor each node of a tree.
+/// Visits each node of a tree.
 pub(crate) fn walk<B>(tree: &impl Visit, visitor: &mut dyn Visitor<Break = B>) -> ControlFlow<B> {
     let mut ending = Ending { visitor, result: None };
     let _ = tree.visit(&mut Any::<dyn Visitor<Break = ()>>(&mut ending));
@@ -31,7 +31,7 @@ pub(crate) fn has_query(tree: &impl Visit) -> bool {
 
 struct Any<'v, V: ?Sized>(&'v mut V);
 
-/// Keeps what a visitor ended with.
+/// Stores a visitor's break value.
 struct Ending<'v, V: ?Sized, B> {
     visitor: &'v mut V,
     result: Option<B>,

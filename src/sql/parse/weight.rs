@@ -1,4 +1,4 @@
-//! How much memory a statement takes while it is planned: it has to be known before, and short texts can be long lists.
+//! Estimates the memory for parsing and planning in advance. It depends on the token count more than on the text's length.
 
 use super::Tree;
 use crate::statement::Parsed;

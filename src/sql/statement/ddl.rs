@@ -9,16 +9,16 @@ use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::{FragmentGraph, Relation};
 use eddyline_types::ObjectId;
 
-/// See the module's documentation.
+/// A catalog change, as steps that commit atomically.
 #[derive(Clone, Debug)]
 pub struct Ddl {
     /// The command tag; with `SELECT`, it counts the rows that were loaded.
     pub tag: String,
-    /// In order.
+    /// The steps in execution order.
     pub steps: Vec<DdlStep>,
     /// For the client: what was skipped, what cascades.
     pub notices: Vec<String>,
-    /// IF EXISTS or IF NOT EXISTS was said of an object that only meta looks up.
+    /// IF EXISTS or IF NOT EXISTS applies to an object that only meta resolves.
     pub is_lenient: bool,
     /// Types of `$1`, `$2`, ... in what is loaded.
     pub parameters: Vec<DataType>,
@@ -29,13 +29,13 @@ pub struct Ddl {
 pub enum DdlStep {
     /// Waits for a table's writers, and keeps new ones out until the transaction ends.
     Lock(ObjectId),
-    /// A relation, and what it runs.
+    /// Creates a relation and its job.
     Create(Box<CreateRelation>),
     /// An index, planned by [`crate::plan_index`] for its table as it is by then. A unique one is validated.
     CreateIndex(Box<Relation>),
-    /// A change that needs nothing to be built.
+    /// A catalog-only change.
     Change(CatalogChange),
-    /// Relations, dependents first. With `cascade`, also what came to depend on them meanwhile.
+    /// Drops relations, dependents first. With `cascade`, also dependents created since binding.
     #[allow(missing_docs)]
     Drop { relations: Vec<ObjectId>, cascade: bool },
     /// Fills the new table.
@@ -47,7 +47,7 @@ pub enum DdlStep {
     /// Checks all rows of a table.
     #[allow(missing_docs)]
     Validate { table: ObjectId, rule: Rule },
-    /// Builds relations anew.
+    /// Rebuilds relations.
     Replace(Box<Replace>),
     /// ON COMMIT DROP, for the table that the statement has created.
     DropAtCommit,
@@ -71,21 +71,21 @@ pub enum Rule {
     Constraint(String),
 }
 
-/// Relations that are built beside those whose places they take.
+/// Relations that are rebuilt and then swapped in.
 #[derive(Clone, Debug)]
 pub struct Replace {
-    /// The old one, and all that reads it, in the order in which they were made.
+    /// The replaced relation and its dependents, in creation order.
     pub relations: Vec<ObjectId>,
-    /// What the first one becomes. The others follow their definitions.
+    /// The new definition of the first relation. The others keep theirs.
     pub successor: Successor,
 }
 
-/// See [`Replace::successor`].
+/// The definition of a replacement relation.
 #[derive(Clone, Debug)]
 pub enum Successor {
-    /// What its definition says.
+    /// The stored definition.
     Same,
-    /// What CREATE OR REPLACE says.
+    /// That of CREATE OR REPLACE.
     View(Box<Parsed>),
     /// A table with other types or another key, and its rows.
     Table(Box<CreateRelation>, Box<Load>),
@@ -94,17 +94,17 @@ pub enum Successor {
 /// A relation to be created.
 #[derive(Clone, Debug)]
 pub struct CreateRelation {
-    /// With id [`NEW_RELATION`](super::NEW_RELATION), `table` numbered within `graph`, and `created_ms` 0: who carries it out knows the time.
+    /// Has the ID [`NEW_RELATION`](super::NEW_RELATION), `table` numbered within `graph`, and `created_ms` 0 until execution.
     pub relation: Relation,
-    /// What it runs; `None` for sources and views.
+    /// Its job; `None` for sources and views.
     pub graph: Option<FragmentGraph>,
-    /// `IF NOT EXISTS` was said and a relation of that name exists: there is nothing to do but to tell so.
+    /// `IF NOT EXISTS` was given and the relation exists, so only a notice is sent.
     pub exists: bool,
-    /// `IF NOT EXISTS` was said: a race that makes it exist meanwhile is no error.
+    /// `IF NOT EXISTS` was given, so a concurrent creation is not an error.
     pub if_not_exists: bool,
     /// For the client.
     pub notices: Vec<String>,
-    /// Those of its columns, which come and go with it.
+    /// The sequences that its columns own.
     pub sequences: Vec<Relation>,
 }
 
@@ -134,7 +134,7 @@ impl From<Ddl> for Bound {
 }
 
 impl Bound {
-    /// What a statement of DDL does, to be part of another.
+    /// The steps of a DDL statement, for inclusion in another.
     pub(crate) fn into_steps(self) -> Vec<DdlStep> {
         match self {
             Bound::CreateRelation(create) => vec![DdlStep::Create(create)],

@@ -1,8 +1,7 @@
-//! What the front end gives: parsed statements, and bound statements that say exactly what is to be done.
+//! The output of the front end: parsed and bound statements.
 //!
-//! A bound statement holds ids and plans of one catalog snapshot: who keeps it longer (a prepared statement) binds again when
-//! [`Catalog::version`] has changed. The relation that a CREATE statement makes has no id yet: wherever its id is due, in
-//! the relation, in its graph and in its own table number, [`NEW_RELATION`] or a local number stands, for meta to replace.
+//! A bound statement holds IDs and plans of one catalog snapshot, so a prepared statement is bound again when [`Catalog::version`]
+//! changes. A relation being created has no ID yet. Its entry and graph use [`NEW_RELATION`] and local table numbers, which meta replaces.
 
 mod ddl;
 mod transaction;
@@ -33,7 +32,7 @@ pub const NEW_RELATION: ObjectId = ObjectId(0);
 /// Name of the hidden column that is the key of rows that have none.
 pub use eddyline_protocol::catalog::ROW_ID;
 
-/// One statement of a text: syntactically right, not yet looked up in a catalog.
+/// A syntactically valid statement whose names are not resolved yet.
 #[derive(Clone, Debug)]
 pub struct Parsed {
     /// Its own text, without the semicolon.
@@ -60,18 +59,18 @@ impl Parsed {
     }
 }
 
-/// What names and settings mean while a statement is bound.
+/// The catalog and session state that binding depends on.
 #[derive(Clone, Copy)]
 pub struct BindContext<'a> {
-    /// What exists.
+    /// The catalog snapshot.
     pub catalog: &'a Catalog,
     /// Schemas in which unqualified names are looked up, in order; the first is where CREATE puts things. `pg_catalog` is always searched too.
     pub search_path: &'a [String],
-    /// The schema of the session's temporary tables; there is one when it has had some.
+    /// The session's temporary schema, which is created on first use.
     pub temporary: &'a str,
     /// The session's user; owner of what it creates.
     pub user: &'a str,
-    /// The session's database; a name's first part of three must be it.
+    /// The session's database, the only one that a three-part name may refer to.
     pub database: &'a str,
     /// Settings of the session, names in lower case; what binding depends on has defaults.
     pub settings: &'a BTreeMap<String, String>,
@@ -130,7 +129,7 @@ impl SystemTables for NoSystemTables {
     }
 }
 
-/// A statement of change data capture. Its rights were checked when it was bound.
+/// A CDC statement. Privileges were checked when it was bound.
 #[derive(Clone, Debug)]
 #[allow(missing_docs)]
 pub enum CaptureStatement {
@@ -144,7 +143,7 @@ pub enum CaptureStatement {
     Verify { table: Arc<Relation> },
 }
 
-/// A statement, ready to be carried out.
+/// A statement that is ready to execute.
 #[derive(Clone, Debug)]
 pub enum Bound {
     /// CREATE SOURCE, TABLE, VIEW, MATERIALIZED VIEW, SINK.
@@ -153,7 +152,7 @@ pub enum Bound {
     FindColumns { spec: Box<ConnectorSpec>, before: String, after: String },
     /// REFRESH SCHEMA: the relation gets the columns of its schema that it lacks.
     RefreshSchema(Box<Relation>),
-    /// A statement that asks the database behind a source of change data capture.
+    /// A statement that queries the upstream database of a CDC source.
     Capture(Box<CaptureStatement>),
     /// Any other statement that changes the catalog.
     Ddl(Box<Ddl>),
@@ -163,11 +162,11 @@ pub enum Bound {
     SetSecret { name: String, value: String, replace: bool, if_not_exists: bool },
     /// CREATE USER, ALTER USER.
     SetRole(Box<SetRole>),
-    /// CREATE TOKEN: the answer is what clients have to show.
+    /// CREATE TOKEN: returns the token's value.
     CreateToken(Box<CreateToken>),
-    /// REPLAY ERRORS: payloads, how they are read now, and the table that takes them.
+    /// REPLAY ERRORS: the query for the payloads, their decoder, and the target table.
     Replay { errors: Box<SelectQuery>, spec: Box<ReplaySpec>, into: String },
-    /// SELECT, VALUES, SHOW TABLES, DESCRIBE and what else gives rows.
+    /// SELECT, VALUES, SHOW TABLES, DESCRIBE and other statements that return rows.
     Query(Box<SelectQuery>),
     /// INSERT, UPDATE, DELETE.
     Dml(Box<Dml>),
@@ -183,7 +182,7 @@ pub enum Bound {
     Explain { lines: Vec<String>, json: bool },
     /// EXPLAIN EXECUTE name: of the statement that was prepared.
     ExplainExecute { name: String, json: bool },
-    /// EXPLAIN ANALYZE: run the query and tell what its operators did; `lookup`: the way that it takes instead of a plan.
+    /// EXPLAIN ANALYZE. `lookup` describes the fast path if the query takes one.
     Analyze { query: Box<SelectQuery>, lookup: Option<String> },
     /// SET name = value (`None`: DEFAULT); `local`: until the end of the transaction.
     SetVariable { name: String, value: Option<String>, local: bool },
@@ -193,11 +192,11 @@ pub enum Bound {
     ResetVariable { name: Option<String> },
     /// FLUSH: returns when everything written before is committed.
     Flush,
-    /// CANCEL JOBS: what is being created is not wanted any more.
+    /// CANCEL JOBS: aborts the creation of relations.
     CancelJobs(Vec<ObjectId>),
     /// WAIT: returns when nothing is being created any more.
     Wait,
-    /// RECOVER: quarantined jobs go on.
+    /// RECOVER: restarts quarantined jobs.
     Recover,
     /// ALTER SYSTEM BACKUP.
     BackUp { name: Option<String> },
@@ -205,11 +204,11 @@ pub enum Bound {
     DropBackup { name: String },
     /// ALTER SYSTEM about a node.
     Node(NodeOrder),
-    /// VERIFY STORE: what is wrong with the objects that the store is made of.
+    /// VERIFY STORE: checks the integrity of the store's objects.
     VerifyStore,
-    /// VACUUM FULL: returns when deleted and superseded rows take no room any more.
+    /// VACUUM FULL: returns when the space of deleted and superseded rows is reclaimed.
     Compact,
-    /// BEGIN, COMMIT and their kin.
+    /// Transaction control.
     Transaction(TransactionStatement),
     /// PREPARE name (types) AS statement; bound when executed.
     Prepare { name: String, types: Vec<DataType>, statement: Box<Parsed> },
@@ -225,36 +224,36 @@ pub enum Bound {
     Follow(Box<Follow>),
     /// CLOSE name; `None`: all.
     Close { name: Option<String> },
-    /// DISCARD ALL and other statements that only change the session: the command tag to answer with.
+    /// DISCARD.
     Discard(Discard),
     /// A statement that is accepted and does nothing; the command tag to answer with.
     Nothing { tag: &'static str },
 }
 
-/// The changes of a relation.
+/// A request for a relation's change feed.
 #[derive(Clone, Debug)]
 pub struct Follow {
     /// A table or materialized view.
     pub relation: ObjectId,
-    /// The subscription by which it is followed.
+    /// The subscription that it is read through.
     pub subscription: Option<ObjectId>,
-    /// Where it begins.
+    /// The start position.
     pub begin: FeedBegin,
-    /// WITH (PROGRESS): a row says, too, up to where everything was told.
+    /// WITH (PROGRESS): also emit rows that report the epoch up to which the feed is complete.
     pub has_progress: bool,
-    /// The last epoch that is told.
+    /// The last epoch to deliver.
     pub upto: Option<u64>,
     /// Columns of the result. Of a subscription's cursor: those of the relation, `op` and `rw_timestamp`; else `eddy_epoch`, `eddy_progressed` if it was
     /// asked for, `eddy_diff`, and those of the relation.
     pub output: SchemaRef,
-    /// Who gets it.
+    /// Where the rows are sent.
     pub to: FeedTo,
 }
 
 /// Where a change feed begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FeedBegin {
-    /// With the rows that are there.
+    /// With a snapshot of the current rows.
     Snapshot,
     /// With the next commit.
     Now,
@@ -268,10 +267,10 @@ pub enum FeedBegin {
     Last,
 }
 
-/// What a change feed is for.
+/// The consumer of a change feed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FeedTo {
-    /// The client, for as long as it likes.
+    /// An unbounded result set.
     Rows,
     /// The same, as COPY.
     Copy(CopyOptions),
@@ -286,11 +285,11 @@ pub struct SetRole {
     pub name: String,
     /// Its password, or a SCRAM verifier of it; `None`: it has none, or keeps the one that it has.
     pub password: Option<String>,
-    /// What else was said.
+    /// The other role attributes.
     pub options: RoleOptions,
-    /// Whether it is there already.
+    /// ALTER instead of CREATE.
     pub replace: bool,
-    /// `IF NOT EXISTS` was said.
+    /// `IF NOT EXISTS` was given.
     pub if_not_exists: bool,
 }
 
@@ -305,13 +304,13 @@ impl std::fmt::Debug for SetRole {
 pub struct CreateToken {
     /// Its name.
     pub name: String,
-    /// Whom it stands for.
+    /// The user that it authenticates.
     pub user: String,
-    /// When it expires, in milliseconds since the Unix epoch; `None`: nothing was said, `Some(None)`: never.
+    /// The expiry in milliseconds since the Unix epoch. `None`: not specified; `Some(None)`: never.
     pub expires_ms: Option<Option<u64>>,
 }
 
-/// What DECLARE says of a cursor.
+/// The options of DECLARE.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CursorOptions {
     /// SCROLL: it can go back.
@@ -320,7 +319,7 @@ pub struct CursorOptions {
     pub hold: bool,
 }
 
-/// Where FETCH and MOVE go. A cursor stands before the first row, on a row, or behind the last one.
+/// The direction of FETCH and MOVE. A cursor is before the first row, on a row, or after the last one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Motion {
     /// The next rows; `None`: all.
@@ -329,7 +328,7 @@ pub enum Motion {
     Backward(Option<u64>),
     /// The row of this number, counted from the end if negative; 0: before the first.
     Absolute(i64),
-    /// The row so many further; 0: the row that it stands on.
+    /// The row at this offset; 0: the current row.
     Relative(i64),
 }
 
@@ -342,13 +341,13 @@ pub struct SelectQuery {
     pub parameters: Vec<DataType>,
     /// The same query as a read of one key or key prefix, when it is one.
     pub lookup: Option<Lookup>,
-    /// Else a plan of such reads, if there is one. It may turn out to read too much.
+    /// Otherwise a plan of key reads, if there is one. It may be abandoned at run time if it reads too much.
     pub direct: Option<Arc<eddyline_expr::direct::DirectPlan>>,
     /// User relations that the query reads, views expanded, without duplicates.
     pub reads: Vec<ObjectId>,
     /// Command tag without the row count: `SELECT`, `SHOW`.
     pub tag: &'static str,
-    /// FOR UPDATE and its kin.
+    /// FOR UPDATE and other locking clauses.
     pub locking: Vec<Locking>,
     /// The plan has a further parameter for each of these.
     pub embeddings: Vec<QueryEmbedding>,
@@ -357,9 +356,9 @@ pub struct SelectQuery {
 /// A call of `openai_embedding()` that has one value for a whole query.
 #[derive(Clone, Debug)]
 pub struct QueryEmbedding {
-    /// Who is asked.
+    /// The endpoint to call.
     pub endpoint: eddyline_protocol::ConnectorSpec,
-    /// Over the query's parameters.
+    /// The text to embed, computed from the query's parameters.
     pub text: Arc<eddyline_expr::direct::Formula>,
 }
 
@@ -368,9 +367,9 @@ pub struct QueryEmbedding {
 pub struct Locking {
     /// Their table.
     pub relation: ObjectId,
-    /// They as stored, hidden columns included; it has the parameters of the SELECT.
+    /// The query for the stored rows, including hidden columns. It has the parameters of the SELECT.
     pub rows: BoundQuery,
-    /// NOWAIT: an error if somebody has locked one.
+    /// NOWAIT: fail if another transaction has locked a row.
     pub nowait: bool,
     /// SKIP LOCKED: such rows are left out.
     pub skips_locked: bool,
@@ -387,20 +386,20 @@ pub struct Lookup {
     pub whole_key: bool,
     /// Columns of the relation (storage positions) that are the output, in order.
     pub columns: Vec<usize>,
-    /// At most so many rows.
+    /// Maximum number of rows.
     pub limit: Option<usize>,
 }
 
 /// A value of a lookup key.
 #[derive(Clone, Debug, PartialEq)]
 pub enum LookupValue {
-    /// Known.
+    /// A literal.
     Constant(ScalarValue),
     /// `$n`, 0-based; `SelectQuery::parameters` gives it the column's type.
     Parameter(usize),
 }
 
-/// What a DML statement does.
+/// A bound INSERT, UPDATE or DELETE.
 #[derive(Clone, Debug)]
 pub struct Dml {
     /// The table.
@@ -409,7 +408,7 @@ pub struct Dml {
     pub kind: DmlKind,
     /// INSERT: the new rows, all columns in storage order but the hidden row id. DELETE: the stored rows, hidden columns included.
     /// UPDATE: the stored rows, and after them the new ones in the same row (so twice as many columns). Types are those of the table;
-    /// NOT NULL is for who writes to check (`Relation::columns`).
+    /// the writer checks NOT NULL (`Relation::columns`).
     pub rows: BoundQuery,
     /// Types of `$1`, `$2`, ...
     pub parameters: Vec<DataType>,
@@ -421,9 +420,9 @@ pub struct Dml {
     pub conflict: Option<Conflict>,
     /// FOR UPDATE in its subqueries.
     pub locking: Vec<Locking>,
-    /// A shorter way to `rows`.
+    /// A fast path that computes `rows` without the query engine.
     pub short: Option<ShortRows>,
-    /// Columns of `rows` that are NULL, for the next numbers of sequences.
+    /// Columns of `rows` that hold NULL and are filled from sequences.
     pub numbered: Vec<(usize, ObjectId)>,
 }
 
@@ -447,7 +446,7 @@ pub struct Conflict {
     pub filter: Option<Expr>,
 }
 
-/// What DISCARD forgets.
+/// The session state that DISCARD resets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Discard {
@@ -465,7 +464,7 @@ pub struct Returning {
     pub output: SchemaRef,
 }
 
-/// Rows that follow a COPY statement.
+/// A bound COPY FROM STDIN.
 #[derive(Clone, Debug)]
 pub struct CopyIn {
     /// The table.
@@ -476,7 +475,7 @@ pub struct CopyIn {
     pub numbered: Vec<(usize, ObjectId)>,
     /// For each column of the table but the hidden row id: an expression over the sent columns and the numbered ones.
     pub exprs: Vec<Expr>,
-    /// How they are written.
+    /// The data format.
     pub options: CopyOptions,
 }
 
@@ -485,11 +484,11 @@ pub struct CopyIn {
 pub struct CopyOptions {
     /// CSV, else Postgres' text format.
     pub csv: bool,
-    /// Postgres' binary format; nothing else counts.
+    /// PostgreSQL's binary format. The other options do not apply.
     pub binary: bool,
     /// A header line (CSV and text).
     pub header: bool,
-    /// The header must name the columns as they are.
+    /// HEADER MATCH: the header must match the column names.
     pub header_match: bool,
     /// Between fields.
     pub delimiter: char,
@@ -520,7 +519,7 @@ pub enum CopyColumns {
 }
 
 impl CopyColumns {
-    /// For each copied column, whether it is meant.
+    /// For each copied column, whether the option applies to it.
     pub fn among(&self, copied: &[&str]) -> eddyline_types::Result<Vec<bool>> {
         let CopyColumns::Named(names) = self else { return Ok(vec![*self == CopyColumns::All; copied.len()]) };
         match names.iter().find(|name| !copied.contains(&name.as_str())) {

@@ -2,7 +2,7 @@
 
 use eddyline_types::ObjectId;
 
-/// See the module's documentation.
+/// A transaction control statement, or one that takes effect at commit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum TransactionStatement {
@@ -45,7 +45,7 @@ pub enum TransactionStatement {
     },
 }
 
-/// What BEGIN and SET TRANSACTION say.
+/// The modes of BEGIN and SET TRANSACTION.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub struct TransactionModes {
@@ -80,14 +80,14 @@ impl Isolation {
     }
 }
 
-/// What a mode of LOCK TABLE comes to. No lock keeps readers out.
+/// The lock that a mode of LOCK TABLE maps to. No lock blocks readers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TableLock {
-    /// Nothing: reads are of one snapshot.
+    /// No lock, because reads use a snapshot.
     Read,
-    /// What every writer holds.
+    /// The shared lock that every writer holds.
     Write,
-    /// Keeps writers out.
+    /// Blocks writers.
     Exclusive,
 }
 

@@ -37,11 +37,11 @@ impl Below<'_> {
     }
 }
 
-/// What is computed for each group.
+/// How the calls of an aggregate are maintained.
 pub(crate) enum Calls {
-    /// From what changed.
+    /// Incrementally.
     Hash(Vec<Call>),
-    /// From all rows of the group.
+    /// By recomputing from all rows of the group.
     Group(Vec<Expr>),
 }
 
@@ -68,11 +68,11 @@ impl Lower<'_> {
         };
         let mut positions = listed.iter().map(|group| below.add(unalias(group))).collect::<Result<Vec<_>>>()?;
         let groups = below.logical.len();
-        // Where a call finds its columns: behind those that grouping sets add.
+        // The calls' inputs follow the columns that grouping sets add.
         let shift = if sets.is_some() { groups + 1 } else { 0 };
         let functions: Vec<&AggregateFunction> = aggregate.aggr_expr.iter().map(function).collect::<Result<_>>()?;
         let shown = aggregate.schema.fields().len() - functions.len();
-        // The total of grouping sets needs a column to have its row.
+        // The grand total of grouping sets needs at least one column to produce a row.
         let (is_padded, padding) = (sets.is_some() && functions.is_empty(), [FieldRef::new(Field::new("", DataType::Int64, false))]);
         let fields = if is_padded { &padding } else { &aggregate.schema.fields()[shown..] };
         let calls = if functions.iter().all(|f| kind(f).is_some() || self.catalog.codec >= PACKED && statistic(f).is_some()) {
@@ -84,7 +84,7 @@ impl Lower<'_> {
             Calls::Group(functions.iter().zip(fields).map(call).collect::<Result<_>>()?)
         };
         if below.logical.is_empty() && matches!(calls, Calls::Group(_)) {
-            // Rows are kept, and rows have columns.
+            // Stored rows need at least one column.
             below.add(&lit(true))?;
         }
         let constants: Vec<usize> = (0..groups).filter(|g| matches!(below.logical[*g], Logical::Literal(..))).collect();
@@ -144,7 +144,7 @@ fn masks(sets: &GroupingSet, place: impl Fn(&Logical) -> Option<usize>) -> Resul
     lists.into_iter().map(mask).collect()
 }
 
-/// One aggregate over the rows of all sets, each with its number; the set without columns has a row even when there are none, so it stands alone.
+/// One aggregate over all grouping sets, tagged by set ID. The empty set has a row even for empty input, so it is aggregated separately.
 fn grouping_sets(
     input: StreamPlan,
     groups: usize,
@@ -160,7 +160,7 @@ fn grouping_sets(
         Ok::<_, Error>(Expr { bytes: encode_positional(&Logical::Literal(value, None))?, text, data_type, nullable })
     };
     let null = |field: &Field| constant(ScalarValue::try_from(field.data_type()).map_err(from_datafusion)?);
-    // How often the same set was there before: that is above the mask.
+    // The bits above the mask count earlier duplicates of the set.
     let number = |set: usize| {
         let before = masks[..set].iter().filter(|m| **m == masks[set]).count() as u64;
         let mask = masks[set].iter().fold(0u64, |bits, is_null| bits << 1 | u64::from(*is_null));
@@ -238,7 +238,7 @@ pub(crate) fn agg_plan(input: StreamPlan, groups: usize, constants: &[usize], ca
         Dist::Hash(hash) if groups > 0 && hash.iter().all(|h| telling.contains(h)) => input,
         _ => input.exchange(telling.clone()),
     };
-    // The state's key begins with the columns that place it.
+    // The state's key starts with the distribution columns.
     let first = match &input.dist {
         Dist::Hash(hash) => hash.clone(),
         Dist::Single | Dist::Any => Vec::new(),
@@ -248,14 +248,14 @@ pub(crate) fn agg_plan(input: StreamPlan, groups: usize, constants: &[usize], ca
     let schema: Vec<Field> = group.iter().map(|g| input.schema[*g].clone()).chain(outputs).collect();
     let dist = if first.is_empty() { Dist::Single } else { Dist::Hash((0..first.len()).collect()) };
     let place = |g: usize| group.iter().position(|x| *x == g).expect("every group column is there");
-    // A join by `l.a = r.x AND l.b = r.x` places its rows by `x, x`: then there are more columns than groups.
+    // A join on `l.a = r.x AND l.b = r.x` is distributed by `x, x`, so there may be more columns than groups.
     let back: Vec<usize> = (0..groups).map(place).chain(group.len()..schema.len()).collect();
     let key = Some(telling.into_iter().map(place).collect());
     let plan = StreamPlan { op: calls.operator(group), inputs: vec![input], schema, key, append_only: false, dist };
     plan.select(back)
 }
 
-/// `count(DISTINCT x)`, for people.
+/// Formats a call, such as `count(DISTINCT x)`.
 pub(crate) fn call_name(call: &Call, input: &StreamPlan) -> String {
     let name = |c: usize| input.schema.get(c).map_or("?", |f| crate::bind_output_name(f.name()));
     let second = match call.function {
@@ -283,7 +283,7 @@ fn unalias(expr: &Logical) -> &Logical {
     }
 }
 
-/// The function, if its value follows from what changed.
+/// The function, if it can be maintained incrementally.
 fn kind(function: &AggregateFunction) -> Option<AggFunction> {
     if function.params.args.len() > 1 {
         return None;
@@ -339,7 +339,7 @@ fn call(function: &AggregateFunction, below: &mut Below<'_>) -> Result<Call> {
     Ok(Call { function: kind, argument, distinct, filter })
 }
 
-/// What a sum adds up: its state is exact whatever the type, so a cast to a wider one would only cost.
+/// Strips widening casts from a sum's argument. Its state is exact for any type, so they only cost time.
 fn narrowest<'e>(argument: &'e Logical, schema: &DFSchema) -> &'e Logical {
     let is_exact = |t: &DataType| t.is_integer() || matches!(t, DataType::Decimal128(..) | DataType::Decimal256(..));
     match argument {

@@ -68,7 +68,7 @@ fn relation_name(catalog: &Catalog, id: eddyline_types::ObjectId) -> String {
     catalog.relations.get(&id).map_or_else(|| "(this)".to_string(), |r| r.name.clone())
 }
 
-/// The way to a row or a few, in words.
+/// Describes a key lookup.
 pub(crate) fn lookup(lookup: &Lookup, catalog: &Catalog) -> String {
     let relation = catalog.relations.get(&lookup.relation);
     let column = |c: usize| relation.and_then(|r| r.columns.get(c)).map_or("?", |c| c.name.as_str());

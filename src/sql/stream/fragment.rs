@@ -42,7 +42,7 @@ pub(crate) struct Open {
 /// A finished fragment as an input of others.
 pub(crate) struct Feed {
     pub from: FragmentId,
-    /// Columns of its output that travel.
+    /// The output columns that are sent.
     pub columns: Vec<usize>,
 }
 
@@ -95,7 +95,7 @@ impl Builder {
         OperatorId(self.number(2))
     }
 
-    /// A state table; `key` are positions, `distribution` of them place the rows.
+    /// A state table. `key` has column positions, of which the first `distribution` are the distribution key.
     pub(crate) fn table(&mut self, what: &str, fields: Vec<Field>, key: Vec<usize>, distribution: usize) -> TableId {
         let id = TableId(self.number(3));
         let name = format!("{}_{what}_{id}", self.name);
@@ -139,7 +139,7 @@ impl Builder {
         id
     }
 
-    /// A table's own union of its writers: they are spread by the key.
+    /// Merges a table's writers, hash-partitioned by key.
     pub(crate) fn receive(&mut self, feeds: &[FragmentId], schema: SchemaRef, hash: Vec<usize>) -> Result<Open> {
         let parallelism = if hash.is_empty() { Parallelism::Single } else { Parallelism::Default };
         let columns: Vec<usize> = (0..schema.fields().len()).collect();
@@ -189,7 +189,7 @@ impl Builder {
         let schema = plan.arrow_schema();
         match &plan.op {
             Op::Source { relation, row_id } => self.open_source(relation, *row_id, schema),
-            // Nobody sends: barriers only.
+            // No inputs: the fragment receives only barriers.
             Op::Nothing => self.begin(schema, Parallelism::Single, |_, _| Ok((Head::Receive { edges: Vec::new() }, None))),
             Op::Backfill { relation, columns } => self.open_backfill(relation, columns, schema),
             Op::Filter { predicate } => self.chain(plan, NodeKind::Filter { predicate: predicate.clone() }),
@@ -201,7 +201,7 @@ impl Builder {
             }
             Op::Agg { group, calls, .. } => self.open_aggregate(plan, group, calls),
             Op::GroupAgg { group, calls } => {
-                // What is wrong with a constant argument is the statement's error.
+                // An invalid constant argument must fail the statement.
                 let input = plan.inputs[0].arrow_schema();
                 calls.iter().try_for_each(|c| aggregates::check(&c.bytes, &input))?;
                 let order = Order { partition: group.clone(), order: Vec::new(), ties: None };
@@ -306,7 +306,7 @@ impl Builder {
         })
     }
 
-    /// The state of rows in order: the input's columns and how often each row is there.
+    /// The state of an ordered operator: the input's columns and each row's multiplicity.
     fn ordered(&mut self, plan: &StreamPlan, what: &str, rows: &Order) -> OrderedRows {
         let input = &plan.inputs[0];
         let mut fields = input.schema.clone();
@@ -406,7 +406,7 @@ pub(crate) fn dispatch(hash: &[usize]) -> Dispatch {
     if hash.is_empty() { Dispatch::Single } else { Dispatch::Hash(hash.to_vec()) }
 }
 
-/// The job of a materialised view: the tree, spread by its key, and the table.
+/// The job of a materialized view: the tree, an exchange by its key, and the table.
 pub(crate) fn view_job(tree: StreamPlan, names: &[String], relation: &Relation, codec: u8) -> Result<Job> {
     let visible = names.len();
     // Hidden columns that are no part of the key are of no use here.

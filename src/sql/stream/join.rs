@@ -35,7 +35,7 @@ impl Lower<'_> {
         if let Some(temporal) = self.temporal_join(join, need_key)? {
             return Ok(temporal);
         }
-        // What is left of a side with one row whose columns nobody reads.
+        // The optimizer's remnant of a one-row side whose columns are unused.
         let is_nothing = |p: &LogicalPlan| matches!(p, LogicalPlan::EmptyRelation(e) if e.produce_one_row && e.schema.fields().is_empty());
         if join.on.is_empty() && join.filter.is_none() {
             match join.join_type {
@@ -58,7 +58,7 @@ impl Lower<'_> {
         }
     }
 
-    /// `right_key`: hidden key columns of the right side are of use.
+    /// `right_key`: keep the right side's hidden key columns.
     fn sides(&mut self, join: &Join, right_key: bool) -> Result<(Side, Side)> {
         let left = self.lower(&join.left, true)?;
         let right = self.lower(&join.right, right_key)?;
@@ -103,7 +103,7 @@ impl Lower<'_> {
         Ok(self.over_index(join_plan(left, right, kind, null_equal, residual, output, schema, key)))
     }
 
-    /// Rows of the left side by whether they match. Where equal keys decide, the other side's distinct keys will do.
+    /// Semi, anti and mark joins. Without a residual, the right side is reduced to its distinct keys.
     fn one_sided(&mut self, join: &Join, kind: JoinKind, need_key: bool) -> Result<StreamPlan> {
         let join = &one_sided_conditions_below(join, kind)?;
         let (left, mut right) = self.sides(join, false)?;
@@ -134,8 +134,7 @@ impl Lower<'_> {
     }
 }
 
-/// Further conditions that concern one side only, as filters of that side: those of the right side always, those of the left one unless the join keeps what
-/// finds nothing.
+/// Pushes single-side conditions down as filters: always to the right side, and to the left unless the join keeps unmatched rows.
 fn one_sided_conditions_below(join: &Join, kind: JoinKind) -> Result<Join> {
     let mut join = join.clone();
     let Some(filter) = join.filter.take() else { return Ok(join) };
@@ -161,7 +160,7 @@ fn one_sided_conditions_below(join: &Join, kind: JoinKind) -> Result<Join> {
     Ok(join)
 }
 
-/// Both sides of an equality in one type: equal values must be equal bytes, or they would not meet on one shard.
+/// Casts both sides of an equality to one type, so that equal values hash to the same shard.
 pub(crate) fn same_type(l: Logical, lt: &DataType, r: Logical, rt: &DataType) -> Result<(Logical, Logical)> {
     if lt == rt {
         return Ok((l, r));
@@ -172,7 +171,7 @@ pub(crate) fn same_type(l: Logical, lt: &DataType, r: Logical, rt: &DataType) ->
     Ok((cast(l, lt), cast(r, rt)))
 }
 
-/// Brings the key expressions of a side to columns.
+/// Projects a side's key expressions to columns.
 pub(crate) fn side(plan: StreamPlan, schema: &DFSchema, keys: &[Logical]) -> Result<Side> {
     let visible = schema.fields().len();
     let plain: Vec<Option<usize>> = keys.iter().map(|k| plain_column(k, schema)).collect();
@@ -218,7 +217,7 @@ fn joined_key(kind: JoinKind, left: &Side, right: &Side) -> Option<Vec<usize>> {
     })
 }
 
-/// A further condition, over our columns.
+/// The residual predicate over the stream plan's columns.
 fn residual(filter: &Logical, join: &Join, visible: usize, width: usize) -> Result<Expr> {
     check(filter)?;
     let schema = join.left.schema().join(join.right.schema()).map_err(from_datafusion)?;
@@ -243,7 +242,7 @@ fn residual(filter: &Logical, join: &Join, visible: usize, width: usize) -> Resu
     })
 }
 
-/// The join over inputs that are spread by their keys. `output` and `key` are positions in left columns followed by right columns.
+/// The join over inputs partitioned by their keys. `output` and `key` are positions in left columns followed by right columns.
 #[allow(clippy::too_many_arguments)]
 fn join_plan(
     left: Side,
@@ -259,7 +258,7 @@ fn join_plan(
     let single = left.plan.dist == Dist::Single && right.plan.dist == Dist::Single;
     let find = |wanted: &[usize]| wanted.iter().map(|w| output.iter().position(|c| c == w)).collect::<Option<Vec<_>>>();
     let right_columns: Vec<usize> = right.keys.iter().map(|k| k + width).collect();
-    // Padded rows have NULL keys and are where the other side's key says.
+    // Padded rows have NULL keys and are distributed by the other side's key.
     let by_left = if !matches!(kind, JoinKind::Right | JoinKind::Full) { find(&left.keys) } else { None };
     let by_right = if matches!(kind, JoinKind::Inner | JoinKind::Right) { find(&right_columns) } else { None };
     let dist = match (single, by_left.or(by_right)) {

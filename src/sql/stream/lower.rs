@@ -50,7 +50,7 @@ impl Lower<'_> {
                 self.lower(&filter.input, need_key)
             }
             LogicalPlan::Filter(filter) if has_now(&filter.predicate) => {
-                // What does not move may be a rank's limit.
+                // Conditions without `now()` may be the limit of a top-N.
                 let (timed, plain): (Vec<_>, Vec<_>) = split_conjunction_owned(filter.predicate.clone()).into_iter().partition(has_now);
                 let below = match conjunction(plain) {
                     Some(plain) => LogicalPlan::Filter(
@@ -87,7 +87,7 @@ impl Lower<'_> {
             LogicalPlan::Values(values) => constant_rows(values),
             LogicalPlan::Unnest(unnest) => self.unnest(unnest, need_key),
             LogicalPlan::Limit(limit) => self.limit(limit, need_key).and_then(|plan| self.closed(plan)),
-            // Every new row changes its whole session. What reads the sessions closes them, with fewer rows.
+            // Every new row changes its whole session, so closing is left to the downstream operator, which has fewer rows.
             LogicalPlan::Window(window) if window.window_expr.iter().any(|call| session_of(&call.clone().unalias()).is_some()) => {
                 self.window(window, need_key)
             }
@@ -225,7 +225,7 @@ fn recursive(scan: &TableScan) -> StreamPlan {
     StreamPlan { op, inputs: Vec::new(), schema, key: None, append_only: false, dist: Dist::Single }.select(columns)
 }
 
-/// One row that is always there: the count of nothing.
+/// A constant single row, planned as a count over an empty input.
 fn one_row() -> StreamPlan {
     let count = Call { function: AggFunction::Count, argument: None, distinct: false, filter: None };
     let input = nothing(vec![Field::new("_nothing", DataType::Boolean, true)]);
@@ -306,12 +306,12 @@ pub(crate) fn expression(expr: &Logical, schema: &DFSchema) -> Result<Expr> {
     encode_expr(expr, schema)
 }
 
-/// Refuses what has no meaning in a view that is kept up to date.
+/// Rejects expressions that cannot be maintained incrementally.
 pub(crate) fn check(expr: &Logical) -> Result<()> {
     check_except(expr, "")
 }
 
-/// The same for a generated column, which is computed once and may take the time.
+/// The same for a generated column, which is computed once and may read the processing time.
 pub(crate) fn check_generated(expr: &Logical) -> Result<()> {
     check_except(expr, PROCTIME)
 }

@@ -18,7 +18,7 @@ use eddyline_protocol::{ConnectorSpec, NodeKind, Relation};
 use eddyline_types::{Error, Result, vector};
 use std::collections::BTreeMap;
 
-/// See the nodes of these names.
+/// The planner's counterparts of the plan nodes with the same names.
 #[derive(Clone, Debug)]
 pub(crate) enum ModelOp {
     VectorIndex(Shape),
@@ -86,7 +86,7 @@ pub(super) fn embed(mut input: StreamPlan, schema: &DFSchema, exprs: &mut [Logic
     let mut replace = |call: Logical, conditions: &[Logical]| {
         let mut settled = Vec::new();
         for condition in conditions {
-            // A vector is NULL while it waits for the endpoint, and that decides nothing.
+            // A pending vector is NULL, which must not decide the condition.
             let read = added.values().filter(|[_, vector]| condition.has(|part| part == vector)).cloned();
             settled.extend(read.map(|[text, vector]| vector.is_not_null().or(text.not_eq(lit("")).is_not_true())));
             settled.push(condition.clone());

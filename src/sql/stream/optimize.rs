@@ -1,4 +1,4 @@
-//! The logical rules that a stream plan takes: those that make plans smaller, none that assume a batch.
+//! The logical optimizer rules for stream plans: those that simplify plans and do not assume batch execution.
 
 use datafusion::common::alias::AliasGenerator;
 use datafusion::common::config::ConfigOptions;

@@ -1,6 +1,6 @@
 //! ORDER BY ... LIMIT, DISTINCT ON, window functions: rows in order within partitions.
 //!
-//! `row_number() OVER (...) <= n` (and rank, dense_rank) keeps the first rows only and is the operator that LIMIT is, with partitions.
+//! `row_number() OVER (...) <= n` (also rank and dense_rank) becomes a partitioned top-N, the operator that also implements LIMIT.
 
 use super::join::{Side, side};
 use super::lower::{Lower, expression, filter_plan, plain_column, refused};
@@ -23,15 +23,15 @@ use eddyline_types::{Error, Result, SqlState};
 /// Rows by partition and order.
 #[derive(Clone, Debug)]
 pub(crate) struct Order {
-    /// Partition columns; those that place the rows come first.
+    /// Partition columns, distribution columns first.
     pub partition: Vec<usize>,
     /// Then rows are ordered by these.
     pub order: Vec<KeyColumn>,
-    /// What tells the other rows apart; `None`: nothing does.
+    /// Tie-breaking columns; `None` if rows may repeat.
     pub ties: Option<Vec<usize>>,
 }
 
-/// Which rows of a partition are shown.
+/// The range of ranks that a top-N emits.
 #[derive(Clone, Debug)]
 pub(crate) struct TopOp {
     pub rows: Order,
@@ -59,7 +59,7 @@ impl AsOfOp {
     }
 }
 
-/// An input that is placed and ordered; its columns begin with those of the logical plan.
+/// A partitioned and ordered input. Its columns start with those of the logical plan.
 struct Placed {
     plan: StreamPlan,
     rows: Order,
@@ -100,7 +100,7 @@ impl Lower<'_> {
         Ok(Placed { plan, rows: Order { partition: first, order: by, ties } })
     }
 
-    /// The first rows of all.
+    /// A global top-N.
     pub(super) fn limit(&mut self, limit: &Limit, need_key: bool) -> Result<StreamPlan> {
         if let Some(below) = below_projection(limit).map_err(from_datafusion)? {
             return self.lower(&below, need_key);
@@ -159,7 +159,7 @@ impl Lower<'_> {
         if matches!(window.window_expr.first().map(unalias), Some(Logical::WindowFunction(call)) if call.fun.name() == time_frames::AS_OF) {
             return self.as_of(window, &calls);
         }
-        // What is computed for a call is a column: a row that fails is NULL and spoils no other one.
+        // Arguments are projected first, so an error gives NULL for its row and does not fail the partition.
         let inputs = calls.iter().flat_map(|c| c.args.iter().chain(c.filter.as_deref()));
         let inputs: Vec<Logical> = inputs.filter(|e| !matches!(e, Logical::Literal(..))).cloned().collect();
         let Side { mut plan, keys: columns, .. } = side(self.lower(&window.input, true)?, schema, &inputs)?;
@@ -269,7 +269,7 @@ fn top_plan(input: StreamPlan, visible: usize, top: TopOp, rank: Option<Field>, 
     plan.select(columns)
 }
 
-/// Nobody reads the rank of a plan's rows: then rows that only change their place do not change.
+/// Drops an unused rank, so that rows whose rank shifts emit no change.
 pub(super) fn without_rank(plan: &mut StreamPlan, is_read: impl Fn(usize) -> bool) {
     let top = match &mut plan.op {
         Op::Top(top) => Some((top, plan.schema.len() - 1)),
@@ -315,7 +315,7 @@ fn rank_of(call: &Logical) -> Option<(Rank, &WindowFunction)> {
     Some((rank, function))
 }
 
-/// What a condition says of the column at `position`: at most, at least or equal to a number that is 0 or more.
+/// Matches a comparison (at most, at least or equal) of the column at `position` with a non-negative integer.
 fn bound(condition: &Logical, schema: &DFSchema, position: usize) -> Option<(Operator, u64)> {
     let Logical::BinaryExpr(BinaryExpr { left, op, right }) = condition else { return None };
     let is_rank = |e: &Logical| {

@@ -1,4 +1,4 @@
-//! Our operators as a tree, before it is cut into fragments.
+//! The tree of stream operators, before fragmentation.
 
 use super::index_join::IndexJoinOp;
 use super::ordered::{AsOfOp, Order, TopOp};
@@ -15,14 +15,14 @@ use eddyline_protocol::plan::{AggFunction, Expr, JoinKind, UnnestNode};
 use eddyline_types::Result;
 use std::sync::Arc;
 
-/// How rows are spread over the shards.
+/// How rows are distributed over shards.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Dist {
     /// One shard has them all.
     Single,
     /// By the vnode of these columns, in this order.
     Hash(Vec<usize>),
-    /// Anyhow.
+    /// No known distribution.
     Any,
 }
 
@@ -168,7 +168,7 @@ impl StreamPlan {
         };
         let append_only = self.append_only;
         let (op, inputs) = match self.op {
-            // Operators that choose columns themselves take the choice over.
+            // Fuse the selection into operators that have an output list.
             Op::Select { columns: inner } => (Op::Select { columns: columns.iter().map(|c| inner[*c]).collect() }, self.inputs),
             Op::Project { exprs } => (Op::Project { exprs: columns.iter().map(|c| exprs[*c].clone()).collect() }, self.inputs),
             Op::Backfill { relation, columns: inner } => {
@@ -190,7 +190,7 @@ impl StreamPlan {
         StreamPlan { op, inputs, schema, key, append_only, dist }
     }
 
-    /// An operator over this plan that changes nothing that is known of its rows.
+    /// Adds an operator that preserves the schema, key, append-only property and distribution.
     pub(crate) fn above(self, op: Op) -> StreamPlan {
         StreamPlan {
             op,
@@ -202,7 +202,7 @@ impl StreamPlan {
         }
     }
 
-    /// The same rows on the shards that the hash of `columns` says; none: on one shard.
+    /// Repartitions by the columns `hash`; if there are none, gathers all rows on one shard.
     pub(crate) fn exchange(self, hash: Vec<usize>) -> StreamPlan {
         StreamPlan {
             dist: if hash.is_empty() { Dist::Single } else { Dist::Hash(hash.clone()) },

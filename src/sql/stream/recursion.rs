@@ -1,4 +1,4 @@
-//! WITH RECURSIVE: the recursive term reads the result once, so it is a line of linear operators and of joins with what does not depend on the result.
+//! WITH RECURSIVE. The recursive term reads the result once, so it is a chain of linear operators and joins with non-recursive inputs.
 
 use super::lower::{Lower, refused};
 use super::plan::{Dist, JoinOp, Op, StreamPlan, column_expr};
@@ -22,7 +22,7 @@ pub(crate) struct Step {
 #[derive(Clone, Debug)]
 pub(crate) enum StepOp {
     Linear(NodeKind),
-    /// With the next further input of the recursion; the result is on this port.
+    /// A join with the recursion's next extra input. The recursive rows enter on `port`.
     Join {
         join: JoinOp,
         port: usize,
@@ -63,7 +63,7 @@ fn reads(plan: &StreamPlan) -> bool {
     matches!(plan.op, Op::Recursive { .. }) || plan.inputs.iter().any(reads)
 }
 
-/// Takes a recursive term apart.
+/// Flattens a recursive term into steps.
 struct Line<'a> {
     name: &'a str,
     distinct: bool,
@@ -72,7 +72,7 @@ struct Line<'a> {
 }
 
 impl Line<'_> {
-    /// A column for the round behind the columns of a plan.
+    /// Adds a step, with the round appended to its columns.
     fn push(&mut self, kind: StepOp, mut schema: Vec<Field>) {
         schema.push(round());
         self.steps.push(Step { kind, schema });
@@ -158,7 +158,7 @@ fn round() -> Field {
     Field::new("_round", DataType::Int64, true)
 }
 
-/// An expression whose columns stand elsewhere.
+/// Remaps the column positions of an expression.
 fn moved_columns(expr: Expr, moved: &dyn Fn(usize) -> usize, columns: usize) -> Result<Expr> {
     let places: Vec<(String, String)> = (0..columns).map(|c| (column_name(c), column_name(moved(c)))).collect();
     let renamed = decode(&expr.bytes)?.map_up(|e| match e {

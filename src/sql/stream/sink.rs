@@ -1,6 +1,6 @@
-//! The job of a sink: the tree, brought to one place, and the log from which its target is served.
+//! The job of a sink: the query, gathered on one shard, and the sink log.
 //!
-//! What a target is told has a key, and a key has one row at a time. If the query does not show that by itself, the first row of each key is taken.
+//! A keyed target needs at most one row per key. If the plan cannot prove that, the first row of each key is taken.
 
 use super::fragment::{Builder, Job};
 use super::plan::{Dist, StreamPlan};
@@ -13,12 +13,12 @@ use eddyline_protocol::plan::{EVENT_TIME_CODEC, SinkLog, SinkMode, SinkNode};
 use eddyline_protocol::{ConnectorSpec, NodeKind, Relation};
 use eddyline_types::{Error, Result, SqlState};
 
-/// What the statement says of the sink's changes.
+/// Plans a sink from its options.
 pub(crate) struct Target<'a> {
     spec: &'a ConnectorSpec,
     /// Columns given as `primary_key`.
     key: Vec<usize>,
-    /// New versions of rows are as good as new rows.
+    /// Updates are sent as inserts; deletes are dropped.
     force_append_only: bool,
     visible: usize,
     /// The fields of a message. The plan's columns have other names.
@@ -56,12 +56,12 @@ impl<'a> Target<'a> {
         tree.append_only && self.spec.target_table().is_some()
     }
 
-    /// Whether rows have to be told apart.
+    /// Whether the plan must provide a stream key.
     pub(crate) fn needs_key(&self) -> bool {
         !self.is_blackhole() && (!self.is_plain() || self.force_append_only)
     }
 
-    /// The columns that name a row to the target.
+    /// The columns that identify a row in the target.
     fn message_key(&self, tree: &StreamPlan) -> Result<Vec<usize>> {
         if !self.key.is_empty() || self.is_plain() {
             return Ok(self.key.clone());
@@ -76,7 +76,7 @@ impl<'a> Target<'a> {
         })
     }
 
-    /// Whether the key that the target is told can have several rows at once.
+    /// Whether several rows can have the same message key.
     pub(crate) fn is_ambiguous(&self, tree: &StreamPlan) -> Result<bool> {
         if self.is_blackhole() || self.is_plain() || self.inserts(tree) {
             return Ok(false);
@@ -92,7 +92,6 @@ impl<'a> Target<'a> {
         first_rows(plan, on, Vec::new(), datafusion::common::Column::new_unqualified("first"))
     }
 
-    /// The job.
     pub(crate) fn job(&self, tree: &StreamPlan, relation: &Relation, codec: u8) -> Result<Job> {
         let mut builder = Builder::for_query(relation, tree, codec);
         let append_only = tree.append_only;
@@ -140,7 +139,7 @@ impl<'a> Target<'a> {
         let log = SinkLog {
             changes: builder.table("log", changes, vec![0], 0),
             progress: builder.table("progress", SinkLog::progress_fields(), Vec::new(), 0),
-            // New versions without a key are told apart by all they have.
+            // Without a key, the whole row identifies a version.
             key: if key.is_empty() { (0..self.visible).collect() } else { key.clone() },
             mode,
             watermarks: if self.spec.target_table().is_some() && codec >= EVENT_TIME_CODEC { time_bounds(&tree) } else { Vec::new() },

@@ -1,4 +1,4 @@
-//! Base tables and sources: what runs for a table, and what a view sees of a connector.
+//! The jobs of tables and indexes, and the plans that read sources.
 
 use super::fragment::{Builder, Job, view_job};
 use super::lower::project_plan;
@@ -167,7 +167,7 @@ pub(crate) fn table_graph(relation: &Relation) -> Result<FragmentGraph> {
     }
     builder.expiries.extend(retention(relation));
     builder.push_table(MAIN_TABLE, relation.name.clone(), stored.clone(), relation.key.clone(), relation.key.len());
-    // Rows that are only ever added, each with an id of its own, cannot meet an older one.
+    // Append-only rows with generated IDs never overwrite an existing row.
     let mode = if relation.append_only && has_row_id { MaterializeMode::Keyed } else { MaterializeMode::Overwrite };
     let node = MaterializeNode { relation: NEW_RELATION, table: MAIN_TABLE, mode };
     builder.push(&mut open, NodeKind::Materialize(node), stored);

@@ -1,4 +1,4 @@
-//! What bad statements get: SQLSTATE, message, position, hint.
+//! The SQLSTATE, message, position and hint of invalid statements.
 
 use super::Session;
 

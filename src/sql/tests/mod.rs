@@ -111,7 +111,7 @@ impl Session {
     }
 }
 
-/// What every graph must keep: positions inside their schemas, expressions that compile, edges that fit, keys that place rows.
+/// Checks a graph's invariants: valid column positions, compilable expressions, matching edges and distribution keys.
 pub(crate) fn check_graph(graph: &eddyline_protocol::FragmentGraph) {
     use eddyline_protocol::{Dispatch, EdgeFrom, Head, NodeKind};
     let width = |from: &EdgeFrom| match from {

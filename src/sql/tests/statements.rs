@@ -1,4 +1,4 @@
-//! What good statements are bound to.
+//! The bound form of valid statements.
 
 use super::Session;
 use crate::statement::{Bound, DdlStep, DmlKind, Isolation, LookupValue, Motion, ROW_ID, TransactionModes, TransactionStatement};

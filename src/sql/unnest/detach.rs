@@ -1,4 +1,4 @@
-//! A subquery without its references to the rows around it, and the conditions that join it with them again.
+//! Splits a correlated subquery into an uncorrelated plan and join conditions.
 
 use super::{Unnest, any_expression, refers};
 use datafusion::common::tree_node::Transformed;
@@ -6,11 +6,11 @@ use datafusion::common::{Column, DFSchema, Result as DfResult};
 use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator};
 use eddyline_expr::walk::Walk;
 
-/// See the module's documentation.
+/// A decorrelated subquery with the conditions that join it to the outer query.
 pub(super) struct Detached {
     /// Has the subquery's columns, found by name, and those that the conditions need.
     pub plan: LogicalPlan,
-    /// Over the plan's columns and, as outer references, those of the rows around it.
+    /// Conditions over the plan's columns and outer references.
     pub conditions: Vec<Expr>,
 }
 
@@ -61,10 +61,10 @@ pub(super) fn from_inside(expr: Expr, outer: &DFSchema) -> DfResult<Expr> {
     Ok(referring?.data)
 }
 
-/// The rows around subqueries, and what subqueries have added to them so far.
+/// The outer query, with the subqueries joined to it so far.
 pub(super) struct Outer {
     pub plan: LogicalPlan,
-    /// Without what was added, and with no fewer rows: distinct values of its columns need not be computed from more.
+    /// The plan before those joins. It has at least the same rows and is cheaper for computing distinct outer values.
     pub first: LogicalPlan,
 }
 
@@ -81,8 +81,8 @@ impl Outer {
 }
 
 impl Unnest {
-    /// Detaches a plan from the rows of `outer`. With `binding`, each outer row then has one value for all keys. `exprs` are over the plan's columns and lose
-    /// their references too; they may need the latter.
+    /// Decorrelates a plan from `outer`. With `binding`, each outer row determines the values of all keys.
+    /// `exprs` are over the plan's columns and are decorrelated too, which may require such a binding.
     pub(super) fn detach_with(
         &mut self,
         plan: LogicalPlan,

@@ -1,11 +1,11 @@
-//! Subqueries become joins: one rule for views and for SELECT.
+//! Decorrelation: rewrites subqueries as joins, for both views and batch queries.
 //!
-//! Reading order: this file (where subqueries are in a plan), [`values`] (what each gives to the expression that holds it), [`detach`] (a subquery without
-//! its references to the rows around it): [`pull`] moves the conditions that hold them up into the join; where that cannot be, [`push`] moves the distinct
-//! outer values down, as in Neumann and Kemper, "Unnesting Arbitrary Queries", 2015.
+//! Reading order: this file (finding subqueries), [`values`] (scalar, EXISTS and IN results), [`detach`] (removing outer references).
+//! [`pull`] pulls correlated predicates up into the join. Where that is impossible, [`push`] pushes the distinct outer values down,
+//! as in Neumann and Kemper, "Unnesting Arbitrary Queries", 2015.
 //!
-//! Plans are taken apart from the leaves up, so that a subquery holds no other one when its turn comes. What refers to rows further out stays an outer
-//! reference until then. Columns are found by name; those that are made here have names that nobody else has.
+//! Plans are rewritten bottom-up, so a subquery has no nested one when it is processed. References to queries further out remain until
+//! their level is reached. Columns are resolved by name, and generated names are unique.
 
 mod detach;
 mod pull;
@@ -26,12 +26,11 @@ use std::sync::Arc;
 
 pub(crate) use ranked::below_projection;
 
-/// Takes all subqueries out of a plan. `keep_constants`: those that refer to nothing around them and give one value stay, to be run first.
+/// Removes all subqueries from a plan. With `keep_constants`, uncorrelated scalar subqueries remain and are executed first.
 pub(crate) fn unnest(plan: LogicalPlan, keep_constants: bool) -> DfResult<LogicalPlan> {
     Unnest { keep_constants, made: 0, copied: 0 }.plan(plan)
 }
 
-/// How all names begin that are made here.
 const MADE: &str = "__sub";
 
 struct Unnest {
@@ -42,7 +41,7 @@ struct Unnest {
     copied: usize,
 }
 
-/// Nodes that subqueries may come to: one that is needed three times holds another one that is needed three times, and so on.
+/// Limit on copied plan nodes. A subquery may be copied three times at each level of nesting, which grows exponentially.
 const MAX_COPIED: usize = 5_000;
 
 fn unsupported(what: &str) -> DataFusionError {
@@ -57,7 +56,7 @@ fn has_subquery(expr: &Expr) -> bool {
     expr.has(is_subquery)
 }
 
-/// Whether an expression refers to the columns of `outer` as those of a query around its own.
+/// Whether an expression has outer references to `outer`.
 fn refers(expr: &Expr, outer: &DFSchema) -> bool {
     expr.has(|e| matches!(e, Expr::OuterReferenceColumn(_, c) if outer.has_column(c)))
 }
@@ -147,7 +146,7 @@ impl Unnest {
     fn expressions(&mut self, plan: &LogicalPlan) -> DfResult<LogicalPlan> {
         let shown = plan.schema().columns();
         let [input] = plan.inputs()[..] else {
-            // VALUES: what refers to nothing may stay.
+            // Uncorrelated subqueries may remain in VALUES.
             let mut stays = true;
             for expr in plan.expressions() {
                 stays &= self.keep_constants && self.is_constant(&expr)?;
@@ -164,7 +163,7 @@ impl Unnest {
         only(plan.with_new_exprs(exprs, vec![input.plan])?, &shown)
     }
 
-    /// Whether all subqueries of an expression are of the kind that stays.
+    /// Whether all subqueries of an expression can remain as constants.
     fn is_constant(&self, expr: &Expr) -> DfResult<bool> {
         let mut constant = true;
         expr.for_each(|e| {
@@ -188,7 +187,7 @@ impl Unnest {
         only(filtered(input.plan, rest)?, &shown)
     }
 
-    /// Subqueries in ON: of an inner join they are a filter's, else they belong to the side that they refer to.
+    /// Subqueries in ON become a filter above an inner join. In other joins they are evaluated on the side that they reference.
     fn join_conditions(&mut self, join: Join) -> DfResult<LogicalPlan> {
         let shown = join.schema.columns();
         let equalities = join.on.into_iter().map(|(l, r)| l.eq(r));

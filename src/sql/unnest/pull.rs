@@ -1,4 +1,4 @@
-//! Conditions that refer to the rows around a subquery move up, out of it, with the columns that they need.
+//! Pulls correlated predicates, and the columns that they need, up out of a subquery.
 
 use super::detach::Detached;
 use super::ranked::{below_projection, ranked};
@@ -11,7 +11,7 @@ use eddyline_expr::walk::Walk;
 use std::sync::Arc;
 
 impl Unnest {
-    /// `None`: a reference is where it cannot be moved from.
+    /// `None` if an outer reference cannot be pulled up.
     pub(super) fn pull(&mut self, plan: &LogicalPlan, outer: &DFSchema) -> DfResult<Option<Detached>> {
         if !any_expression(plan, &mut |e| refers(e, outer))? {
             return Ok(Some(Detached { plan: plan.clone(), conditions: Vec::new() }));
@@ -55,7 +55,7 @@ impl Unnest {
         })
     }
 
-    /// Conditions over a plan: those that refer to the outer rows go on up.
+    /// Applies uncorrelated conditions as a filter and pulls correlated ones further up.
     fn pull_conditions(&mut self, below: Detached, conditions: Vec<Expr>, outer: &DFSchema) -> DfResult<Detached> {
         let (correlated, own): (Vec<_>, Vec<_>) = conditions.into_iter().partition(|c| refers(c, outer));
         let plan = filtered(below.plan, own)?;
@@ -70,7 +70,7 @@ impl Unnest {
         Ok(Detached { plan, conditions: pulled })
     }
 
-    /// The condition over columns with new names: a whole side of a comparison where it refers to nothing outside, else single columns.
+    /// Rewrites a condition over newly named columns: one for a whole uncorrelated side of a comparison, otherwise one per column.
     fn expose(&mut self, condition: Expr, exposed: &mut Vec<(Expr, String)>) -> DfResult<Expr> {
         let mut named = |expr: Expr| {
             let known = exposed.iter().find(|(e, _)| *e == expr).map(|(_, name)| name.clone());

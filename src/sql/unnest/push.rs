@@ -1,4 +1,4 @@
-//! The distinct values that a subquery refers to move down to where it needs them; each operator on the way then works for each of them.
+//! Pushes the distinct outer values (the domain) down into a subquery. Each operator on the way is then evaluated per value.
 
 use super::detach::{Detached, Outer};
 use super::pull::rejoined;
@@ -26,13 +26,13 @@ struct Domain {
     columns: Vec<Column>,
 }
 
-/// A plan for all values of the domain, and where these are.
+/// A plan evaluated for every domain value, and the columns that hold the value.
 struct Pushed {
     plan: LogicalPlan,
     values: Vec<Column>,
 }
 
-/// NULL is a value like others.
+/// Null-safe equality.
 pub(super) fn same(left: Expr, right: Expr) -> Expr {
     Expr::BinaryExpr(BinaryExpr::new(Box::new(left), Operator::IsNotDistinctFrom, Box::new(right)))
 }
@@ -250,7 +250,7 @@ impl Unnest {
         Ok(Pushed { plan, values })
     }
 
-    /// Both sides for the same value.
+    /// Pushes the domain into both sides and joins on it.
     fn push_both(&mut self, join: &Join, domain: &Domain) -> DfResult<Pushed> {
         let (left, right) = (self.push(&join.left, domain)?, self.push(&join.right, domain)?);
         let column = |c: &Column| Expr::Column(c.clone());
@@ -298,7 +298,7 @@ impl Unnest {
 }
 
 impl Domain {
-    /// The values under names of their own.
+    /// A copy of the domain with fresh column names.
     fn instance(&self, unnest: &mut Unnest) -> DfResult<Pushed> {
         let names: Vec<String> = self.columns.iter().map(|_| unnest.name()).collect();
         let exprs = self.columns.iter().zip(&names).map(|(c, name)| Expr::Column(c.clone()).alias(name)).collect();

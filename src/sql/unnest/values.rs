@@ -1,4 +1,4 @@
-//! What a subquery gives to the expression that holds it: a value, or whether rows exist, each a column of a join with the rows around it.
+//! Rewrites scalar, EXISTS, IN and quantified subqueries as columns of a join with the outer query.
 
 use super::detach::{Detached, Outer, from_inside, own};
 use super::push::counted;
@@ -68,7 +68,7 @@ impl Unnest {
         Ok(value?.data)
     }
 
-    /// A condition of WHERE, which lets pass what is true: a semi or anti join where that says it all, else what is left to be asked.
+    /// Turns a WHERE condition into a semi or anti join if possible. Otherwise returns the remaining predicate.
     pub(super) fn condition(&mut self, expr: Expr, negated: bool, input: &mut Outer) -> DfResult<Option<Expr>> {
         match expr {
             Expr::Not(inner) => self.condition(*inner, !negated, input),
@@ -100,7 +100,7 @@ impl Unnest {
         Ok(unknown.map(|u| Expr::Not(Box::new(u))))
     }
 
-    /// A member, for certain; NULL if only a NULL stands between; else not.
+    /// Three-valued membership: true on a match, else NULL if a comparison is unknown, else false.
     fn is_member(&mut self, of: Membership, input: &mut Outer) -> DfResult<Expr> {
         let unknown = self.may_be_unknown(&of, input)?;
         let detached = self.matching(&of, input)?;
@@ -136,7 +136,7 @@ impl Unnest {
         if !detached.conditions.is_empty() {
             return self.mark(input, detached);
         }
-        // The same for all rows. Where it is run first, one row is enough.
+        // The subquery is uncorrelated. If it is executed first, one row suffices.
         let limit = |input| LogicalPlan::Limit(Limit { skip: None, fetch: Some(Box::new(lit(1i64))), input: Arc::new(input) });
         let stays = self.stays(&detached.plan)?;
         let rows = if stays { limit(detached.plan) } else { detached.plan };
@@ -177,7 +177,7 @@ impl Unnest {
             .map_err(|e| DataFusionError::External(Box::new(e)))
     }
 
-    /// A value computed from aggregates without GROUP BY: for outer rows without a group, from what they give for no input.
+    /// A value over ungrouped aggregates. Outer rows without a group use the aggregates' values for empty input.
     fn aggregated(&mut self, aggregate: Aggregate, value: Expr, input: &mut Outer) -> DfResult<Expr> {
         let shown: Vec<Column> = aggregate.schema.columns();
         let (detached, calls) = self.detach_with(Arc::unwrap_or_clone(aggregate.input), aggregate.aggr_expr, input, true)?;
@@ -209,7 +209,7 @@ impl Unnest {
         last.map(Expr::Column).ok_or_else(|| DataFusionError::Internal("a mark join has no mark".into()))
     }
 
-    /// Joins the rows around with a detached subquery. Returns `wanted` as columns of the result.
+    /// Joins the outer query with a detached subquery. Returns `wanted` as columns of the result.
     fn join(&mut self, input: &mut Outer, detached: Detached, wanted: Vec<Expr>, kind: JoinType) -> DfResult<Vec<Expr>> {
         let alias = self.name();
         let keys = detached.keys();
@@ -247,10 +247,10 @@ fn three_valued(found: Expr, unknown: Option<Expr>) -> Expr {
     Expr::Case(Case::new(None, branches, Some(Box::new(yes(false)))))
 }
 
-/// The rows of an EXISTS. Of `(a, b) IN (subquery)`, which came as a marked EXISTS, also those that only a NULL may keep from being equal.
+/// The rows of an EXISTS. For `(a, b) IN (subquery)`, bound as a marked EXISTS, also the rows whose comparison is unknown.
 struct Compared {
     equal: LogicalPlan,
-    /// With the equal ones; `None`: there can be no others.
+    /// Rows that compare as equal or unknown; `None` if no comparison can be unknown.
     not_unequal: Option<LogicalPlan>,
 }
 
@@ -286,7 +286,7 @@ fn quantified(op: Operator, quantifier: &SetQuantifier) -> DfResult<(Operator, b
     }
 }
 
-/// A plan that has rows if and only if the given one has, without what does not change that.
+/// Strips the operators that do not affect whether a plan has rows.
 fn some_rows(plan: LogicalPlan) -> LogicalPlan {
     let some = |e: &Option<Box<Expr>>, least: i64| match e.as_deref() {
         None => true,

@@ -30,13 +30,13 @@ impl Dyadic {
         }
     }
 
-    /// The nearest double to this over `divisor`.
+    /// Divides by `divisor` and rounds to the nearest double.
     pub fn quotient(&self, divisor: i64) -> f64 {
         let shift = 126 - self.mantissa.bits() as i64;
         let magnitude = self.mantissa.magnitude();
         let top = if shift >= 0 { magnitude << shift } else { magnitude >> -shift };
         let (top, divisor) = (u128::try_from(top).unwrap_or(0), u128::from(divisor.unsigned_abs()));
-        // The lowest bit stands for all that was cut off, which decides a tie.
+        // The lowest bit is a sticky bit for the truncated digits, so ties round correctly.
         let is_cut = top % divisor != 0 || magnitude.trailing_zeros().is_some_and(|zeros| (zeros as i64) < -shift);
         let power = (i64::from(self.exponent) - shift).clamp(-2000, 2000) as i32;
         let value = ((top / divisor) | u128::from(is_cut)) as f64 * 2f64.powi(power / 2) * 2f64.powi(power - power / 2);
@@ -56,7 +56,7 @@ impl Dyadic {
         bytes.extend(mantissa);
     }
 
-    /// Takes a written number off the bytes, and adds it.
+    /// Decodes one number from the front of `bytes` and adds it.
     pub fn add_written(&mut self, bytes: &mut &[u8]) -> Result<()> {
         let (exponent, length) = (i32::from_le_bytes(take(bytes)?), u32::from_le_bytes(take(bytes)?));
         self.add(BigInt::from_signed_bytes_le(bytes.split_off(..length as usize).ok_or_else(cut_off)?), exponent);

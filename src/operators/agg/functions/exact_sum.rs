@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 /// The sum in two words, or in four for decimals; then the count.
 pub struct ExactSum {
-    /// Of the argument; `None` for integers.
+    /// The argument's scale; `None` for integers.
     pub decimal_scale: Option<i8>,
     pub is_average: bool,
     pub output: DataType,

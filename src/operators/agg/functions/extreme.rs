@@ -9,7 +9,7 @@ use arrow::buffer::NullBuffer;
 use arrow::datatypes::DataType;
 use eddyline_types::Result;
 
-/// A value of at most 128 bits in two words and whether there is one, or one word that refers to the value's bytes.
+/// A value of at most 128 bits takes two words and a presence flag. Any other takes one word that refers to its bytes.
 pub struct Extreme {
     is_max: bool,
     codec: ValueCodec,

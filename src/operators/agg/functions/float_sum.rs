@@ -16,7 +16,7 @@ pub struct FloatSum {
     pub output: DataType,
 }
 
-/// Half the range of doubles: sums stay below.
+/// 2^1023, half the range of a double. The running sum stays below it.
 const CARRIED: f64 = f64::from_bits(2046 << 52);
 
 /// Adds with compensation.
@@ -25,7 +25,7 @@ fn add_float(words: &mut [u64], x: f64) {
     let t = sum + x;
     if t.abs() >= CARRIED {
         let (larger, smaller) = if sum.abs() >= x.abs() { (sum, x) } else { (x, sum) };
-        // At least half of what is taken off, so the difference is exact.
+        // The operand is at least half of the amount subtracted, so the difference is exact.
         words[0] = smaller.to_bits();
         add(&mut words[6], if larger > 0.0 { 1 } else { -1 });
         return add_float(words, larger - CARRIED.copysign(larger));
@@ -43,7 +43,7 @@ fn total(words: &[u64]) -> f64 {
         (false, false, true) => f64::NEG_INFINITY,
         (false, false, false) => match (f64::from_bits(words[0]) + f64::from_bits(words[1]), words[6] as i64) {
             (sum, 0) => sum,
-            // Halves, for the parts may be out of range where the sum is not.
+            // Add halves, because the parts may overflow even if the sum does not.
             (sum, carried) => (carried as f64 * (CARRIED / 2.0) + sum / 2.0) * 2.0,
         },
     }
@@ -99,7 +99,7 @@ impl Aggregate for FloatSum {
         words[2..].iter().all(|word| *word == 0)
     }
 
-    /// Without values the sum is exactly 0: what rounding left over goes.
+    /// Clears the rounding residue of an empty group, whose sum is exactly 0.
     fn settle(&mut self, words: &mut [u64], _values: Option<&OrderedCounts>) -> Result<()> {
         if words[5] == 0 {
             (words[0], words[1], words[6]) = (0, 0, 0);

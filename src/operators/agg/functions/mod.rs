@@ -1,4 +1,4 @@
-//! The aggregate functions that have an incremental form. Each file has one's state, its updates, its result and the model that tests compare it with.
+//! Incrementally maintained aggregate functions. Each file has one function's state, update, result and reference model for tests.
 //!
 //! Most are sums over weights, so order within an epoch does not matter and states add up. The others read their result from the group's values in order.
 
@@ -21,22 +21,22 @@ use eddyline_types::Result;
 
 /// One call's accumulator: some words of each group's record.
 pub trait Aggregate: Send {
-    /// How many words.
+    /// The size of the accumulator in 64-bit words.
     fn words(&self) -> usize;
 
-    /// Folds rows into their groups. The arguments of rows that count are not NULL.
+    /// Folds rows into their groups. Selected rows have no NULL arguments.
     fn update(&mut self, records: RecordsMut<'_>, input: &Input<'_>, arguments: &[ArrayRef]) -> Result<()>;
 
     /// The state of records, as the columns of [`AggCall::state_fields`].
     fn state(&self, records: Records<'_>) -> Result<Vec<ArrayRef>>;
 
-    /// Adds such columns to records, and returns how many it took.
+    /// Merges state columns into records and returns the number of columns consumed.
     fn merge(&mut self, records: RecordsMut<'_>, slots: &[u32], columns: &[ArrayRef]) -> Result<usize>;
 
     /// The result of each record. One that is out of range is NULL, and its position is pushed to `overflows`.
     fn results(&self, records: Records<'_>, overflows: &mut Vec<usize>) -> Result<ArrayRef>;
 
-    /// Whether a group without rows may go.
+    /// Whether the state is empty, so that a group without rows can be removed.
     fn is_zero(&self, words: &[u64]) -> bool {
         words.iter().all(|word| *word == 0)
     }

@@ -12,7 +12,7 @@ use hashbrown::HashMap;
 use num_bigint::BigInt;
 use std::sync::Arc;
 
-/// Three words: where the sums are, the count of pairs, and the count of those with NaN or an infinity.
+/// Three words: a reference to the sums, the count of pairs, and the count of pairs with NaN or an infinity.
 #[derive(Default)]
 pub struct CoMoment {
     sums: ByteArena,

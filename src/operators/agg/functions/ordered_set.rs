@@ -10,7 +10,7 @@ use arrow::datatypes::DataType;
 use eddyline_protocol::plan::{OrderedSetCall, OrderedSetKind};
 use eddyline_types::{Error, Result};
 
-/// The result, held as `min` holds its own.
+/// Stores its result in the same layout as `min`.
 pub struct OrderedSet {
     call: OrderedSetCall,
     result: Extreme,

@@ -9,7 +9,7 @@ use eddyline_types::vector::{self, Vectors};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// One word: where the sums are.
+/// One word: a reference to the sums.
 #[derive(Default)]
 pub struct VectorSum {
     is_average: bool,

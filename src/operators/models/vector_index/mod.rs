@@ -1,8 +1,8 @@
 //! The writer of an HNSW index. Its graphs and their logs are in `eddyline_hnsw`; frontends replay the logs and search their own copies.
 //!
-//! New rows enter the graph as they come, which holds their senders back. Removals wait for the barrier, so a row that comes back with the
-//! same key and vector leaves the graph alone. A segment with many removed entries is rebuilt a piece at each barrier: its other entries
-//! move to the open segment.
+//! New rows are inserted on arrival, which applies backpressure. Removals wait for the barrier, so a row that is reinserted with the same
+//! key and vector leaves the graph unchanged. A segment with many removed entries is rebuilt incrementally: each barrier moves some of
+//! its live entries to the open segment.
 
 mod segments;
 
@@ -29,7 +29,7 @@ const MOVES: usize = 128;
 /// A row's key and the hash of its vector.
 type Identity = (Vec<u8>, i64);
 
-/// What an epoch has done to a row.
+/// A row's net change in the current epoch.
 #[derive(Default)]
 struct Change {
     weight: i64,
@@ -46,7 +46,7 @@ enum Phase {
     Rebuild { moves: usize },
 }
 
-/// See the module's documentation.
+/// Maintains the segments of an HNSW index.
 pub struct VectorIndex {
     shape: Shape,
     heads: TableId,
@@ -97,7 +97,7 @@ impl VectorIndex {
         Ok(if self.new.is_empty() { Step::Done } else { Step::Again })
     }
 
-    /// Drops what the epoch has undone, and asks where the rows are that it has removed.
+    /// Drops insertions cancelled within the epoch, and requests the locations of removed rows.
     fn find_removed(&mut self) -> Result<Step> {
         for place in self.changes.values_mut().filter(|change| change.weight <= 0).filter_map(|change| change.place.take()) {
             self.segments.remove(place)?;

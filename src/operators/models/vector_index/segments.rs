@@ -1,4 +1,4 @@
-//! The segments of a vector index as its writer has them: a head and unwritten pages for each, and a graph for at most two.
+//! The writer's view of a vector index: a head and unwritten pages per segment, and at most two resident graphs.
 
 use crate::models::numbers;
 use crate::state::write::StateTable;
@@ -43,7 +43,7 @@ impl Part {
     }
 }
 
-/// See the module's documentation.
+/// All segments of one index writer.
 pub(super) struct Segments {
     shape: Shape,
     pub pages: StateTable,

@@ -17,7 +17,7 @@ fn wrong_kind(message: String, hint: &str) -> Error {
     Error::user(SqlState::WRONG_OBJECT_TYPE, message).with_hint(hint)
 }
 
-/// The source that a statement takes tables from. Who may read it may read all that its user may.
+/// Resolves a CDC source. SELECT on it gives access to everything that its upstream database user can read.
 fn source(binder: &Binder<'_>, name: &ObjectName) -> Result<Arc<Relation>> {
     let source = binder.relation(name)?;
     if !source.is_capture() {
@@ -38,7 +38,7 @@ fn captured(binder: &Binder<'_>, name: &ObjectName) -> Result<Arc<Relation>> {
     Ok(table)
 }
 
-/// CREATE SOURCE, or CREATE TABLE, with such a connector.
+/// CREATE SOURCE or CREATE TABLE with a CDC connector.
 pub(super) fn bind_source(tree: &CreateTree, mut relation: Relation, spec: ConnectorSpec) -> Result<Bound> {
     if !spec.is_capture()
         || relation.kind != RelationKind::Source
@@ -82,7 +82,7 @@ fn table_spec(tree: &CreateTree, table: &str) -> Result<ConnectorSpec> {
     Ok(ConnectorSpec { connector: CAPTURED_TABLE.to_owned(), options, ..ConnectorSpec::default() })
 }
 
-/// `CREATE TABLE name (*) FROM ..`, whose columns the source knows. Such a table follows them, unless an option says otherwise.
+/// `CREATE TABLE name (*) FROM ..`: columns are discovered from the source. Such a table follows schema changes by default.
 pub(super) fn bind_star(
     binder: &Binder<'_>,
     tree: &CreateTree,

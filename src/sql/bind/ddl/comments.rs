@@ -7,7 +7,7 @@ use eddyline_protocol::catalog::CatalogChange;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::ObjectName;
 
-/// `kind`: that of the relation; `None`: a column is named.
+/// `kind` is the relation's kind, or `None` for a column.
 pub(crate) fn bind_comment(binder: &Binder<'_>, kind: Option<RelationKind>, name: &ObjectName, text: Option<&str>) -> Result<Bound> {
     let (relation, column) = match (kind, name.0.split_last()) {
         (None, Some((column, table))) if !table.is_empty() => (ObjectName(table.to_vec()), column.as_ident()),
@@ -22,7 +22,7 @@ pub(crate) fn bind_comment(binder: &Binder<'_>, kind: Option<RelationKind>, name
     if let Some(column) = &column {
         dml::visible_column(&relation, column)?;
     }
-    // An empty text is none, as in Postgres.
+    // An empty string removes the comment, as in PostgreSQL.
     let text = text.filter(|t| !t.is_empty()).map(str::to_owned);
     let change = CatalogChange::Comment { relation: relation.id, column, text };
     Ok(Ddl::of_change("COMMENT", change, false).into())

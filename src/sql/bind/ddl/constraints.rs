@@ -72,7 +72,7 @@ pub(super) fn positions(table: &Relation, names: &[Named], constraint: &str) -> 
     Ok(positions)
 }
 
-/// Adds a constraint other than the primary key to a table, and to `steps` what follows the table's own change.
+/// Adds a constraint other than the primary key to a table, and appends its follow-up steps to `steps`.
 pub(super) fn add(binder: &Binder<'_>, table: &mut Relation, tree: &ConstraintTree, steps: &mut Vec<DdlStep>) -> Result<()> {
     let catalog = binder.context.catalog;
     tree.name.iter().try_for_each(|name| check_name_free(catalog, table, name, steps))?;
@@ -113,7 +113,7 @@ pub(super) fn add(binder: &Binder<'_>, table: &mut Relation, tree: &ConstraintTr
         ConstraintKind::ForeignKey(references) => {
             let key = foreign_key(binder, table, tree, references, steps)?;
             let name = name(table, &key.columns, "fkey");
-            // Until the commit the parent's writers do not know of the key.
+            // Lock the parent, because its writers do not see the foreign key until the commit.
             steps.splice(..0, (key.parent != table.id).then_some(DdlStep::Lock(key.parent)));
             table.rules.foreign_keys.push(ForeignKey { name: name.clone(), is_unvalidated, ..key });
             name
@@ -195,7 +195,7 @@ pub(super) fn check_types(child: &Relation, key: &ForeignKey, parent: &Relation)
     Ok(())
 }
 
-/// The change that gives a relation another record, and leaves its storage alone.
+/// The step that replaces a relation's catalog entry without touching its storage.
 pub(super) fn redefined(old: &Relation, new: Relation) -> DdlStep {
     DdlStep::Change(CatalogChange::AlterTable { relation: Box::new(new), graph: None, from: old.columns.clone() })
 }

@@ -22,7 +22,7 @@ use std::sync::Arc;
 /// Columns that a relation may have.
 pub(crate) const MAX_COLUMNS: usize = 1600;
 
-/// Where a new relation goes, or the one that is there already.
+/// The qualified name of a new relation, or the relation that already has it.
 enum Place {
     Free(Qualified),
     Taken(Arc<Relation>),
@@ -86,7 +86,7 @@ impl Binder<'_> {
         }
     }
 
-    /// A relation that is only entered into the catalog; or what to answer if its name is taken and IF NOT EXISTS was said.
+    /// A catalog-only relation, or the statement's result if the name exists and IF NOT EXISTS was given.
     pub(crate) fn new_named(
         &self,
         name: &ObjectName,
@@ -192,7 +192,7 @@ pub(super) fn refuse_append_only_key() -> Error {
         .with_hint("Leave one of them out.")
 }
 
-/// A table that has its columns.
+/// Finishes CREATE TABLE once the columns are bound.
 pub(super) fn finish_table(binder: &Binder<'_>, tree: &CreateTree, mut relation: Relation) -> Result<Bound> {
     binder.pin_column_expressions(&mut relation);
     let sequences = sequences::of_columns(binder, tree, &mut relation)?;
@@ -394,7 +394,7 @@ fn columns(binder: &Binder<'_>, tree: &CreateTree) -> Result<Vec<ColumnDef>> {
     Ok(columns)
 }
 
-/// The system's own name is not for users.
+/// Rejects reserved column names.
 pub(crate) fn check_column_name(name: &str) -> Result<()> {
     if name == ROW_ID {
         return Err(Error::user(SqlState::INVALID_TABLE_DEFINITION, format!("column name \"{ROW_ID}\" is reserved")));
@@ -439,7 +439,7 @@ fn no_connector() -> Error {
     Error::user(SqlState::INVALID_PARAMETER_VALUE, "FORMAT without a connector").with_hint("Add WITH (connector = '...').")
 }
 
-/// What a statement says of its connector, which has no columns yet; `None`: it names none.
+/// The statement's connector, still without columns; `None` if it has none.
 fn connector(binder: &Binder<'_>, tree: &CreateTree) -> Result<Option<ConnectorSpec>> {
     let options = objects::with_connection(binder, &tree.options)?;
     objects::check_secrets(binder, &tree.encode_options)?;

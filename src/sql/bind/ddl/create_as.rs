@@ -22,7 +22,7 @@ pub(crate) fn bind(binder: &Binder<'_>, tree: &CreateTree) -> Result<Bound> {
         if relation.columns.iter().any(|other| other.name == column.name) {
             return Err(Error::user(SqlState::DUPLICATE_COLUMN, format!("column \"{}\" specified more than once", column.name)));
         }
-        // Its type is the one that a column declared by the type's name has.
+        // Normalize the type to that of a column declared with the same type name.
         let declared = binder.declared_type(&column.name, &super::like::type_of(binder, column)?)?;
         relation.columns.push(ColumnDef { nullable: true, ..declared });
     }

@@ -61,7 +61,7 @@ pub(crate) fn bind_drop(binder: &Binder<'_>, kind: RelationKind, if_exists: bool
     Ok(ddl.into())
 }
 
-/// Whether an index is read by joins that chose it by themselves. No query depends on it, so it can be dropped.
+/// Whether the planner chose this index for a join. That is not a dependency of the query, so the index can be dropped.
 fn is_joined(binder: &Binder<'_>, index: &Relation) -> bool {
     let jobs = binder.context.catalog.dependents(index.id).filter_map(|reader| binder.context.catalog.jobs.get(&reader.id.into()));
     let heads = jobs.flat_map(|job| &job.graph.fragments).map(|fragment| &fragment.head);

@@ -1,4 +1,4 @@
-//! CREATE and DROP FUNCTION .. LANGUAGE SQL, and which function a call means.
+//! CREATE and DROP FUNCTION .. LANGUAGE SQL, and the resolution of calls.
 
 use super::drop;
 use crate::bind::Binder;
@@ -72,7 +72,7 @@ pub(crate) fn bind_create(binder: &Binder<'_>, create: &ast::CreateFunction) -> 
     Ok(Bound::CreateRelation(Box::new(create)))
 }
 
-/// What CREATE FUNCTION says.
+/// Converts CREATE FUNCTION to a catalog entry.
 fn defined(name: String, create: &ast::CreateFunction) -> Result<Function> {
     let is_return = matches!(create.function_body, Some(ast::CreateFunctionBody::Return(_)));
     match &create.language {
@@ -130,7 +130,7 @@ fn defined(name: String, create: &ast::CreateFunction) -> Result<Function> {
     Ok(function)
 }
 
-/// Plans a function by itself: its result must be what it says. Gives what it reads.
+/// Binds a function's body and checks its return type. Returns its dependencies.
 fn checked(binder: &Binder<'_>, function: &Function) -> Result<Vec<eddyline_types::ObjectId>> {
     let inner = Binder::new(binder.parsed, &binder.context, &[], false);
     let any = function.arguments.iter().map(|a| Ok(Typed::new(null(&a.data_type)?, a.data_type.clone())));
@@ -161,12 +161,12 @@ fn checked(binder: &Binder<'_>, function: &Function) -> Result<Vec<eddyline_type
     Ok(reads)
 }
 
-/// Whether what a function reads is still there.
+/// Whether the function's body still binds.
 pub(crate) fn works(binder: &Binder<'_>, function: &Function) -> bool {
     checked(binder, function).is_ok()
 }
 
-/// The function of a name, and of these types if they were said.
+/// Finds a function by name, and by argument types if they are given.
 pub(crate) fn named(binder: &Binder<'_>, name: &ObjectName, types: Option<&[ast::DataType]>) -> Result<Arc<Relation>> {
     let qualified = binder.qualified(name)?;
     let types = types.map(|types| types.iter().map(crate::bind::types::arrow_type).collect::<Result<Vec<_>>>()).transpose()?;
@@ -198,7 +198,7 @@ pub(crate) fn bind_drop(binder: &Binder<'_>, tree: &ast::DropFunction) -> Result
 }
 
 impl Binder<'_> {
-    /// Functions of a name, those of the first schema that has any first.
+    /// The functions with a name, in search path order.
     fn functions<'c>(&'c self, schema: Option<&'c str>, name: &'c str) -> impl Iterator<Item = (&'c Arc<Relation>, &'c Function)> {
         let schemas: Vec<&str> = match schema {
             Some(schema) => vec![schema],
@@ -209,7 +209,7 @@ impl Binder<'_> {
         schemas.into_iter().flat_map(move |s| named.clone().filter(move |(r, _)| r.schema_name == s))
     }
 
-    /// The function that a call means; `None`: none of the user's.
+    /// Resolves a call to a user-defined function, if one matches.
     pub(crate) fn called(&self, name: &ObjectName, arguments: usize) -> Result<Option<Function>> {
         let Ok(qualified) = self.qualified(name) else { return Ok(None) };
         let mut fitting = self.functions(qualified.schema.as_deref(), &qualified.name).filter(|(_, f)| f.takes(arguments));

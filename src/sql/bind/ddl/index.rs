@@ -94,7 +94,7 @@ pub(super) fn declared(binder: &Binder<'_>, table: &Relation, tree: &IndexTree, 
         constraint,
         method,
     };
-    // An index is where its table is.
+    // An index is in its table's schema.
     let index = binder.new_relation(Qualified { schema: Some(table.schema_name.clone()), name }, RelationKind::Index);
     Ok(Relation { index: Some(Index { table: table.id, columns, details }), depends_on: vec![table.id], ..index })
 }

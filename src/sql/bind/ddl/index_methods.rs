@@ -84,7 +84,7 @@ pub(super) fn bind(table: &Relation, tree: &IndexTree, keys: &mut [IndexKey]) ->
     options.keys().next().map_or(Ok(method), |unknown| Err(invalid(format!("unrecognized parameter \"{unknown}\""))))
 }
 
-/// What the user must know of an index that is not built as it was declared.
+/// The notice for an index that is built differently from its declaration.
 pub(super) fn notice(tree: &IndexTree) -> Option<String> {
     match tree.method.as_ref()?.0.as_str() {
         "hnsw" => None,

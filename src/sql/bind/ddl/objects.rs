@@ -1,4 +1,4 @@
-//! Secrets, connections, and other options for a connector that runs.
+//! Dispatches DDL on catalog objects, and binds secrets, connections and connector options.
 
 use crate::bind::Binder;
 use crate::bind::names::quoted;
@@ -21,7 +21,7 @@ pub(crate) fn bind_object(binder: &Binder<'_>, tree: &ObjectTree) -> Result<Boun
         ObjectTree::CreateConnection { name, options, if_not_exists } => {
             check_secrets(binder, options)?;
             let mut options = options.clone();
-            // What RisingWave's statements say of the kind: here a connection is options for whatever takes them.
+            // RisingWave's `type` option is ignored: a connection here is a set of options for any connector.
             options.remove("type");
             let connection = Connection { options, owner: binder.context.user.to_owned() };
             change(CatalogChange::CreateConnection(name.clone(), connection), "CREATE CONNECTION", *if_not_exists)
@@ -86,7 +86,7 @@ fn set_parallelism(binder: &Binder<'_>, name: &ObjectName, shards: u32, if_exist
     Ok(Ddl::of_change(TAG, change, false).into())
 }
 
-/// The connector of a relation that a statement calls one of this kind.
+/// The connector of a relation, which must be of the given kind.
 fn connector_of(relation: &Relation, kind: RelationKind) -> Result<&ConnectorSpec> {
     if relation.kind != kind {
         return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" is not a {}", relation.name, kind.name())));
@@ -118,7 +118,7 @@ fn configure(binder: &Binder<'_>, kind: RelationKind, name: &ObjectName, changes
     Ok(Ddl::of_change(tag, change, false).into())
 }
 
-/// Undecodable messages of a source or table once more, into a table that takes them now.
+/// REPLAY ERRORS: decodes the failed messages of a source or table again and inserts them into a table.
 fn replay(binder: &Binder<'_>, from: &ObjectName, into: &ObjectName, condition: Option<&str>) -> Result<Bound> {
     let (from, into) = (binder.relation(from)?, binder.relation(into)?);
     let Some(spec) = &from.spec else {
@@ -132,7 +132,7 @@ fn replay(binder: &Binder<'_>, from: &ObjectName, into: &ObjectName, condition: 
     let columns = into.columns.iter().filter(|c| !c.hidden && c.generated.is_none() && !included.contains(&&c.name)).cloned().collect();
     let mut spec = ConnectorSpec { columns, key: Vec::new(), ..spec.clone() };
     spec.options.retain(|name, _| !name.starts_with("include."));
-    // A source's errors are with whoever reads it.
+    // A source's errors are recorded by the jobs that read it.
     let mut jobs = vec![from.id.to_string()];
     jobs.extend(binder.context.catalog.dependents(from.id).map(|r| r.id.to_string()));
     let text = format!(
@@ -157,17 +157,17 @@ pub(crate) fn check_secrets(binder: &Binder<'_>, options: &BTreeMap<String, Stri
     Ok(())
 }
 
-/// The options of a connector with those of its connection; what is said in the statement counts more.
+/// Merges a connection's options into a connector's. The statement's options take precedence.
 pub(crate) fn with_connection(binder: &Binder<'_>, given: &BTreeMap<String, String>) -> Result<BTreeMap<String, String>> {
     check_secrets(binder, given)?;
     let mut options = given.clone();
-    // Who may use a connection may use its secrets.
+    // USAGE on a connection covers its secrets.
     if let Some(name) = options.remove("connection") {
         let connection = binder.context.catalog.connections.get(&name);
         let connection = connection.ok_or_else(|| Error::user(SqlState("42704"), format!("connection \"{name}\" does not exist")))?;
         binder.allow(Right::Usage, &Object::Connection(name))?;
         for (name, value) in &connection.options {
-            // A connection lends a secret only while its own owner may use it.
+            // The connection's owner must still have USAGE on the secret.
             if let Some(secret) = secret_name(value).filter(|_| !options.contains_key(name)).map(|secret| Object::Secret(secret.to_owned()))
                 && binder.context.catalog.roles.contains_key(&connection.owner)
                 && !binder.context.catalog.may(&connection.owner, Right::Usage, &secret)

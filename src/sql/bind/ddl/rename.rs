@@ -1,4 +1,4 @@
-//! ALTER ... RENAME TO. Whoever reads the relation knows it by its number, but its text names it: the texts are written anew where the name stands.
+//! ALTER ... RENAME TO. Dependents refer to the relation by ID, but their stored SQL has its name and is rewritten.
 
 use super::sequences;
 use crate::bind::Binder;
@@ -34,7 +34,7 @@ pub(crate) fn bind_rename(binder: &Binder<'_>, name: &ObjectName, new: &str, if_
     .into())
 }
 
-/// `ALTER .. SWAP WITH`: two relations exchange their names. What reads one of them goes on reading it.
+/// `ALTER .. SWAP WITH`: two relations exchange names. Dependents keep reading the same relation.
 pub(crate) fn bind_swap(binder: &Binder<'_>, name: &ObjectName, other: &ObjectName) -> Result<Bound> {
     let (first, second) = (binder.relation(name)?, binder.relation(other)?);
     if first.id == second.id || first.kind != second.kind || first.schema_name != second.schema_name || first.sequence.is_some() {
@@ -71,7 +71,7 @@ pub(super) fn renaming(catalog: &mut Catalog, id: ObjectId, new: &str) -> Result
     Ok(vec![DdlStep::Change(CatalogChange::Rename { relation: id, name: new.to_owned(), texts })])
 }
 
-/// Defaults name their sequences.
+/// Rewrites the column defaults that name a renamed sequence.
 fn following_sequence(binder: &Binder<'_>, sequence: &Relation, new: &str) -> Vec<DdlStep> {
     let is_numbered = |column: &ColumnDef| sequences::of_default(binder, column).ok().flatten().is_some_and(|of| of.id == sequence.id);
     let tables = binder.context.catalog.relations.values().filter(|table| table.columns.iter().any(is_numbered));
@@ -83,9 +83,9 @@ fn following_sequence(binder: &Binder<'_>, sequence: &Relation, new: &str) -> Ve
     tables.map(follow).collect()
 }
 
-/// The definition of a relation that has another name now.
+/// A relation's definition with its new name.
 fn with_own_name(definition: &str, new: &str) -> Result<String> {
-    // What created it, and what has altered it since.
+    // The CREATE statement, followed by any ALTER statements.
     let parsed = parse(definition)?;
     let names = parsed.iter().filter_map(|p| match &p.tree {
         Tree::Create(tree) => Some(&tree.name),
@@ -102,7 +102,7 @@ fn with_own_name(definition: &str, new: &str) -> Result<String> {
     Ok(replaced(definition, &statement.positions, places, new))
 }
 
-/// The texts of a relation that reads the one with another name.
+/// The rewritten query and definition of a dependent of the renamed relation.
 fn reading(reader: &Arc<Relation>, old: &Relation, new: &str) -> Result<(ObjectId, Option<String>, String)> {
     if reader.function.is_some() {
         let message = format!("cannot rename {} {}: function {} names it", old.kind.name(), old.name, reader.name);
@@ -141,13 +141,13 @@ fn reading(reader: &Arc<Relation>, old: &Relation, new: &str) -> Result<(ObjectI
     Ok((reader.id, Some(again), definition))
 }
 
-/// Where a name stands.
+/// An occurrence of the name in SQL text.
 struct Place {
     ident: Ident,
     alias: OldAlias,
 }
 
-/// Where the old name goes, if columns may be qualified by it.
+/// Where to insert the old name as an alias, since columns may be qualified by it.
 #[derive(Clone, Copy)]
 enum OldAlias {
     None,

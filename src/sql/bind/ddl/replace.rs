@@ -1,4 +1,4 @@
-//! CREATE OR REPLACE VIEW and MATERIALIZED VIEW of one that is there. The new one is made beside the old one, with all that reads it, and then they change places.
+//! CREATE OR REPLACE of an existing view or materialized view. The new view and its dependents are built, then swapped in.
 
 use super::create;
 use crate::bind::Binder;
@@ -17,13 +17,13 @@ pub(crate) fn bind_replace(binder: &Binder<'_>, tree: &CreateViewTree, existing:
         create::check_kept_columns(binder, tree, existing)?;
     }
     let relations = rebuilt_with(binder, existing, "replace")?;
-    // What is wrong with it is said before anything begins.
+    // Bind the new definition first, so that errors are reported before any work starts.
     binder.in_catalog(&without(binder.context.catalog, &relations)).bind()?;
     let replace = Replace { relations, successor: Successor::View(Box::new(binder.parsed.clone())) };
     Ok(Ddl::new(format!("CREATE {}", kind.name().to_uppercase()), vec![DdlStep::Replace(Box::new(replace))]).into())
 }
 
-/// A relation and all that is built anew with it.
+/// A relation and the dependents that are rebuilt with it.
 pub(super) fn rebuilt_with(binder: &Binder<'_>, existing: &Relation, verb: &str) -> Result<Vec<ObjectId>> {
     let all = with_readers(binder.context.catalog, existing.id);
     for reader in all.iter().filter_map(|id| binder.context.catalog.relations.get(id)) {
@@ -37,10 +37,10 @@ pub(super) fn rebuilt_with(binder: &Binder<'_>, existing: &Relation, verb: &str)
     Ok(all)
 }
 
-/// A relation and all that reads it, in the order in which they were made.
+/// A relation and its transitive dependents, in creation order.
 pub fn with_readers(catalog: &Catalog, id: ObjectId) -> Vec<ObjectId> {
     let mut found = BTreeSet::from([id]);
-    // Who reads another has a larger number.
+    // A dependent has a larger ID than its dependencies.
     for relation in catalog.relations.range(id..).map(|(_, relation)| relation) {
         if relation.depends_on.iter().any(|on| found.contains(on)) {
             found.insert(relation.id);
@@ -49,7 +49,7 @@ pub fn with_readers(catalog: &Catalog, id: ObjectId) -> Vec<ObjectId> {
     found.into_iter().collect()
 }
 
-/// The catalog as if these were not there.
+/// A copy of the catalog without these relations.
 pub fn without(catalog: &Catalog, relations: &[ObjectId]) -> Catalog {
     let mut staged = catalog.clone();
     staged.relations.retain(|id, _| !relations.contains(id));

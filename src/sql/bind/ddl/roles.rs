@@ -9,7 +9,7 @@ use eddyline_protocol::catalog::CatalogChange;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast;
 
-/// The moment that VALID UNTIL names, in milliseconds since the Unix epoch; `None`: there will be none.
+/// The time of VALID UNTIL in milliseconds since the Unix epoch; `None`: no expiry.
 fn end(binder: &Binder<'_>, text: &str) -> Result<Option<u64>> {
     if text.trim().eq_ignore_ascii_case("infinity") {
         return Ok(None);

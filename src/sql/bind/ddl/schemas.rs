@@ -33,7 +33,7 @@ pub(crate) fn bind_create(binder: &Binder<'_>, name: &SchemaName, if_not_exists:
     }
 }
 
-/// The steps that create a schema. That of a user whom the catalog does not know is root's.
+/// The steps that create a schema. If its owner is not in the catalog, root owns it.
 pub(super) fn creation(binder: &Binder<'_>, name: &str, owner: Option<String>) -> Vec<DdlStep> {
     let owner = owner.or_else(|| Some(binder.context.user.to_owned()).filter(|user| binder.context.catalog.roles.contains_key(user)));
     let owned = owner.map(|owner| CatalogChange::SetOwner { object: Object::Schema(name.to_owned()), owner });

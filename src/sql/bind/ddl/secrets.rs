@@ -19,7 +19,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// A statement that may hold credentials is shown up to so many bytes: its tokens are not counted against any budget.
+/// Maximum bytes shown of a statement that may hold credentials, because tokenizing it is not charged to a memory budget.
 const MAX_SHOWN: usize = 64 << 10;
 
 /// A token and its bytes.
@@ -149,7 +149,7 @@ fn embedding_options(text: &str, is_argument: bool) -> Option<Cow<'_, str>> {
     Some(if is_options && is_changed { Cow::Owned(format!("{}}}", String::from_utf8_lossy(&shown))) } else { Cow::Borrowed(text) })
 }
 
-/// Whether a text can hold options of `openai_embedding()`. It only spares other texts the tokenizer.
+/// A cheap test for options of `openai_embedding()`, to avoid tokenizing other statements.
 pub fn mentions_embeddings(text: &str) -> bool {
     text.contains("api_") || text.as_bytes().windows(EMBEDDING.len()).any(|word| word.eq_ignore_ascii_case(EMBEDDING.as_bytes()))
 }

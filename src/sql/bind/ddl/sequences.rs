@@ -12,14 +12,14 @@ use eddyline_types::{Error, ObjectId, Result, SqlState, sql_types};
 use sqlparser::ast::{self, ObjectName};
 use std::sync::Arc;
 
-/// Bytes of a name that is made here.
+/// Maximum bytes of a generated name.
 const MAX_NAME: usize = 63;
 
 fn invalid(message: String) -> Error {
     Error::user(SqlState::INVALID_PARAMETER_VALUE, message)
 }
 
-/// A sequence as its options say; what they do not say is as it was, or as Postgres has it.
+/// Applies sequence options. Omitted ones keep their previous value or PostgreSQL's default.
 fn defined(options: &SequenceOptions, before: Option<&Sequence>, default_type: DataType) -> Result<Sequence> {
     let data_type = match &options.data_type {
         Some(of) => types::arrow_type(of)?,
@@ -35,7 +35,7 @@ fn defined(options: &SequenceOptions, before: Option<&Sequence>, default_type: D
     if increment == 0 {
         return Err(invalid("INCREMENT must not be zero".into()));
     }
-    // Bounds of another type do not stay.
+    // Changing the type or direction resets the bounds.
     let before_bounds = before.filter(|b| b.data_type == data_type && (b.increment > 0) == (increment > 0));
     let min = options.min.unwrap_or_else(|| before_bounds.map(|b| b.min)).unwrap_or(if increment > 0 { 1 } else { smallest });
     let max = options.max.unwrap_or_else(|| before_bounds.map(|b| b.max)).unwrap_or(if increment > 0 { largest } else { -1 });
@@ -114,7 +114,7 @@ pub(crate) fn bind_alter(binder: &Binder<'_>, name: &ObjectName, options: &Seque
     Ok(Ddl::of_change(TAG, change, false).into())
 }
 
-/// The table and column of OWNED BY; `Some(None)`: nobody's.
+/// The table and column of OWNED BY; `Some(None)`: OWNED BY NONE.
 fn owner(binder: &Binder<'_>, options: &SequenceOptions) -> Result<Option<Option<(ObjectId, String)>>> {
     let Some(owner) = &options.owner else { return Ok(None) };
     let Some(owner) = owner else { return Ok(Some(None)) };
@@ -189,7 +189,7 @@ pub(crate) fn free_name(table: &str, column: &str, what: &str, is_taken: impl Fn
     unreachable!("there are more numbers than names")
 }
 
-/// A name as it stands in SQL.
+/// Quotes an identifier if necessary.
 fn quoted(name: &str) -> String {
     let is_plain = name.starts_with(|c: char| c.is_ascii_lowercase() || c == '_')
         && name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_');
@@ -213,7 +213,7 @@ pub(crate) fn next_of(schema: &str, name: &str) -> String {
     format!("nextval('{}'::regclass)", format!("{schema}{}", quoted(name)).replace('\'', "''"))
 }
 
-/// The sequence whose next number a column's default is; `None`: it is something else.
+/// The sequence of a `nextval` default; `None` for other defaults.
 pub(crate) fn of_default(binder: &Binder<'_>, column: &ColumnDef) -> Result<Option<Arc<Relation>>> {
     let Some(text) = column.default.as_deref().filter(|text| text.contains("nextval")) else { return Ok(None) };
     let ast::Expr::Function(call) = dml::parse_expr(text)? else { return Ok(None) };
@@ -242,7 +242,7 @@ pub(crate) fn check_generated_always(relation: &Relation, targets: &[usize]) -> 
         .with_hint("Use OVERRIDING SYSTEM VALUE to override."))
 }
 
-/// Sequences that numbered columns of a table take from are not dropped alone.
+/// Refuses to drop a sequence that a remaining table's default uses.
 pub(crate) fn check_unused(binder: &Binder<'_>, sequence: &Relation, dropped: &[ObjectId]) -> Result<()> {
     for table in binder.context.catalog.relations.values().filter(|r| r.kind == RelationKind::Table && !dropped.contains(&r.id)) {
         for column in &table.columns {

@@ -125,7 +125,7 @@ fn into_table(binder: &Binder<'_>, name: &ObjectName, named: &[Named], planned: 
     rights.into_iter().flatten().try_for_each(|right| binder.allow(right, &Object::Relation(table.id)))
 }
 
-/// Positions of the columns that get so many values.
+/// Positions of the target columns, for a query with `values` columns.
 fn target_columns(table: &Relation, named: &[Named], values: usize) -> Result<Vec<usize>> {
     let mut columns = Vec::new();
     for column in named {
@@ -148,7 +148,7 @@ fn target_columns(table: &Relation, named: &[Named], values: usize) -> Result<Ve
     }
 }
 
-/// These relations and all that their rows come from, through queries and through sinks into tables.
+/// These relations and their transitive inputs, through queries and sinks into tables.
 fn upstream(catalog: &Catalog, mut found: BTreeSet<ObjectId>) -> BTreeSet<ObjectId> {
     let mut open: Vec<ObjectId> = found.iter().copied().collect();
     while let Some(id) = open.pop() {

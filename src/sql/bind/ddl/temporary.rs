@@ -1,4 +1,4 @@
-//! CREATE TEMPORARY TABLE and VIEW: a relation in a schema of its session, which comes with the first one and goes with the session.
+//! CREATE TEMPORARY TABLE and VIEW. A session's temporary schema is created on first use and dropped when the session ends.
 
 use crate::bind::Binder;
 use crate::parse::{CreateTree, CreateViewTree};
@@ -7,11 +7,11 @@ use eddyline_protocol::catalog::TEMPORARY;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{Ident, ObjectName, ObjectNamePart};
 
-/// The session's own schema, for statements that do not know its name.
+/// The alias of the session's temporary schema.
 const ALIAS: &str = "pg_temp";
 
 impl Binder<'_> {
-    /// The schema that a name means.
+    /// Resolves the alias `pg_temp`.
     pub(crate) fn schema_named<'s>(&'s self, schema: &'s str) -> &'s str {
         if schema == ALIAS { self.context.temporary } else { schema }
     }
@@ -38,7 +38,7 @@ pub(crate) fn bind_view(binder: &Binder<'_>, tree: &CreateViewTree) -> Result<Bo
     in_own_schema(binder, &tree.name, |binder, name| super::create::bind_view(binder, &CreateViewTree { name, ..tree.clone() }))
 }
 
-/// An error: its columns have yet to be looked up.
+/// Returns `Err` with the statement if its columns must still be discovered.
 fn as_steps(bound: Bound) -> std::result::Result<Ddl, Box<Bound>> {
     match bound {
         Bound::Ddl(ddl) => Ok(*ddl),

@@ -1,4 +1,4 @@
-//! What CREATE SOURCE and CREATE TABLE say about time: WATERMARK with its options, and `retention_seconds`. REPLAY LATE ROWS.
+//! WATERMARK, its options and `retention_seconds` in CREATE SOURCE and CREATE TABLE, and REPLAY LATE ROWS.
 
 use crate::bind::expr::constant;
 use crate::bind::names::quoted;
@@ -38,7 +38,7 @@ fn unknown_option(name: &str) -> Error {
     invalid(format!("option \"{name}\" does not apply here")).with_hint(hint)
 }
 
-/// Gives a new source or table, which has its columns, what the statement says about time.
+/// Binds the watermark and retention of a new source or table whose columns are bound.
 pub(super) fn bind_time(binder: &Binder<'_>, tree: &CreateTree, relation: &mut Relation) -> Result<()> {
     let known: &[&str] = if tree.watermark.is_some() { &[IDLE_TIMEOUT, ADVANCE, MAX_AHEAD, RETENTION] } else { &[RETENTION] };
     if let Some(name) = tree.time_options.keys().find(|name| !known.contains(&name.as_str())) {
@@ -171,7 +171,7 @@ fn duration(binder: &Binder<'_>, option: &str, text: Option<&str>, default: u64)
     micros.map(Some).ok_or_else(wrong)
 }
 
-/// Inserts the rows that a job has set aside into a table, by the names of their columns.
+/// Inserts a job's late rows into a table, matching columns by name.
 pub(super) fn replay_late_rows(binder: &Binder<'_>, from: &ObjectName, into: &ObjectName, condition: Option<&str>) -> Result<Bound> {
     let (from, into, catalog) = (binder.relation(from)?, binder.relation(into)?, binder.context.catalog);
     let readers: Vec<_> = catalog.dependents(from.id).filter(|reader| reader.has_job()).collect();

@@ -106,7 +106,7 @@ pub(super) fn check_unused(binder: &Binder<'_>, dropped: &[Arc<Relation>]) -> Re
     Ok(())
 }
 
-/// The plan of a generated column would not learn of new ones.
+/// Rejects a generated column that reads an enum, because its plan would not see labels added later.
 pub(crate) fn check_enum_columns(binder: &Binder<'_>, relation: &Relation) -> Result<()> {
     let has_enum = |column: &ColumnDef| column.declared.as_ref().is_some_and(|declared| declared.has_enum());
     if !relation.columns.iter().any(has_enum) {

@@ -1,4 +1,4 @@
-//! The table that a statement changes, and the values of columns that it does not give.
+//! The target table of DML, and the values of omitted columns.
 
 use crate::bind::ddl::{qualify, sequences};
 use crate::bind::expr::{Typed, null};
@@ -97,7 +97,7 @@ pub(crate) fn stored_default(binder: &Binder<'_>, column: &ColumnDef) -> Result<
     }
 }
 
-/// A column for which a new row has no value: its default. That of a sequence is filled in when it is known how many rows there are; `place`: where.
+/// The default of an omitted column. A sequence default is recorded in `numbered` at `place`, and filled in once the row count is known.
 pub(crate) fn not_given(
     binder: &Binder<'_>,
     relation: &Relation,
@@ -116,7 +116,7 @@ pub(crate) fn not_given(
     }
 }
 
-/// An expression of the catalog.
+/// Parses an expression stored in the catalog.
 pub(crate) fn parse_expr(text: &str) -> Result<ast::Expr> {
     let parsed = crate::parse::parse(&format!("SELECT {text}"))?.pop().ok_or_else(|| Error::internal("an empty expression"))?;
     if let crate::parse::Tree::Sql(statement) = parsed.tree

@@ -1,4 +1,4 @@
-//! ON CONFLICT: what becomes of a new row whose key is taken.
+//! INSERT ... ON CONFLICT.
 
 use super::Modification;
 use super::columns::{stored_default, visible_column};

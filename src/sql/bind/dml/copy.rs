@@ -1,4 +1,4 @@
-//! COPY: what is sent, and what becomes of it.
+//! COPY FROM and COPY TO.
 
 use crate::bind::ddl::sequences;
 use crate::bind::names::quoted;
@@ -52,7 +52,7 @@ pub(crate) fn bind_copy(binder: &Binder<'_>, tree: &CopyTree) -> Result<Bound> {
     }
 }
 
-/// What becomes of rows that have a value for each of `targets`.
+/// Plans the conversion of rows with the columns `targets` to table rows.
 pub(crate) fn rows_into(binder: &Binder<'_>, relation: &Relation, targets: Vec<usize>, options: CopyOptions) -> Result<CopyIn> {
     let mut values: BTreeMap<usize, Expr> = BTreeMap::new();
     let mut numbered = Vec::new();

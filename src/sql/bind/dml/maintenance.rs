@@ -57,7 +57,7 @@ fn unqualified(expr: &ast::Expr) -> String {
 }
 
 fn row_expr(binder: &Binder<'_>, table: &Relation, written: &ast::Expr, condition: Option<&'static str>) -> Result<RowExpr> {
-    // It outlives NOT NULL, and is evaluated without a session.
+    // The expression must stay valid after DROP NOT NULL, and is evaluated without a session.
     let table = Relation { columns: table.columns.iter().map(ColumnDef::loosened).collect(), ..table.clone() };
     let inner = Binder::new(binder.parsed, &binder.context, &[], true);
     let ((expr, schema), parameters) = inner.infer(|binder| {
@@ -114,7 +114,7 @@ pub(crate) fn fill_new_columns(binder: &Binder<'_>, table: &Arc<Relation>, first
     Modification::new(table, DmlKind::Update, plan, old.into_iter().chain(new.into_values()).collect()).finish(binder, &[])
 }
 
-/// The rows of a table as its successor stores them. `conversions`: the columns with another type, each with its USING.
+/// The rows of a table, converted for a rewrite. `conversions` has the retyped columns, each with its USING.
 pub(crate) fn converted_rows(
     binder: &Binder<'_>,
     old: &Relation,

@@ -1,4 +1,4 @@
-//! Long INSERTs of constants, as rows that are there already.
+//! Binds a long INSERT of constants directly to a record batch.
 
 use super::copy;
 use crate::bind::ddl::sequences;
@@ -35,7 +35,7 @@ pub(crate) fn bind_rows(binder: &Binder<'_>, tree: &RowsTree) -> Result<Bound> {
     Ok(Bound::InsertRows { into: Box::new(copy::rows_into(binder, &relation, targets, CopyOptions::default())?), rows })
 }
 
-/// As a short one. The row that may be wrong is planned alone before: then its error costs no more than itself.
+/// Falls back to the planner. The suspect row is planned alone first, so that an error does not cost planning all rows.
 fn planned(binder: &Binder<'_>, tree: &RowsTree, row: usize) -> Result<Bound> {
     let bind = |parsed: &Parsed| Binder::new(parsed, &binder.context, &binder.types, false).bind();
     bind(&tree.one(binder.parsed, row)?)?;

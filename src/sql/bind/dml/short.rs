@@ -1,4 +1,4 @@
-//! Statements whose rows come from one key, or from no table at all: computed without the query engine, which takes longer to plan than they take to run.
+//! The fast path for DML that reads one key or no table. The query engine would take longer to plan it than to run it.
 
 use crate::bind::query::lookup;
 use crate::encode::encode_expr;
@@ -14,7 +14,7 @@ use eddyline_expr::walk::Walk;
 use eddyline_protocol::Catalog;
 use std::sync::Arc;
 
-/// The rows of a plan, if they can be had this way.
+/// The fast path for a plan, if it has one.
 pub(crate) fn recognise(plan: &LogicalPlan, parameters: &[DataType], catalog: &Catalog) -> Option<ShortRows> {
     let guarded = guard_plan(plan.clone()).ok()?;
     let LogicalPlan::Projection(top) = &guarded else { return None };
@@ -30,7 +30,7 @@ pub(crate) fn recognise(plan: &LogicalPlan, parameters: &[DataType], catalog: &C
             (None, DFSchema::empty())
         }
         LogicalPlan::Filter(_) => {
-            // What is changed is read from the table itself.
+            // Rows to be modified must come from the table, not from an index.
             let is_table = |l: &crate::statement::Lookup| catalog.relations.get(&l.relation).is_some_and(|r| r.index.is_none());
             let read = lookup::recognise(node, catalog).filter(|l| l.whole_key && is_table(l))?;
             (Some(read), node.schema().as_ref().clone())
@@ -60,7 +60,7 @@ pub(crate) fn recognise(plan: &LogicalPlan, parameters: &[DataType], catalog: &C
     Some(ShortRows { read, exprs: compiled.collect::<Option<Arc<[CompiledExpr]>>>()? })
 }
 
-/// Expressions over the columns of a node as expressions over those below it.
+/// Rewrites expressions over a node's output as expressions over its input.
 fn through(exprs: Vec<Expr>, below: &dyn Fn(&Column) -> Option<Expr>) -> Option<Vec<Expr>> {
     let mut found = true;
     let one = |e: Expr| {
@@ -82,7 +82,7 @@ fn through(exprs: Vec<Expr>, below: &dyn Fn(&Column) -> Option<Expr>) -> Option<
     found.then_some(exprs)
 }
 
-/// Whether an expression gives the same whenever it is computed, from its row and the time alone.
+/// Whether an expression depends only on its row and the current time.
 fn is_plain(expr: &Expr) -> bool {
     !expr.has(|e| match e {
         Expr::ScalarFunction(f) => f.func.signature().volatility != Volatility::Immutable && !is_now(e),

@@ -104,7 +104,7 @@ impl QueryBinder<'_> {
         };
         let (relation, target) = self.target(only_table(table)?, "delete from")?;
         refuse_append_only(&relation, "DELETE")?;
-        // Deleting all rows reveals none.
+        // An unconditional DELETE reveals no rows, so it needs no SELECT privilege.
         if selection.is_some() || using.is_some() {
             self.binder.read(&relation)?;
         }

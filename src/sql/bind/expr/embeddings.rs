@@ -74,7 +74,7 @@ impl QueryBinder<'_> {
     }
 }
 
-/// Replaces each call in a query by a parameter behind those that it has.
+/// Replaces each call in a query by an additional parameter.
 pub(crate) fn as_parameters(plan: LogicalPlan, parameters: &[DataType]) -> Result<(LogicalPlan, Vec<QueryEmbedding>)> {
     if !conditions::plan_has_call(&plan) {
         return Ok((plan, Vec::new()));
@@ -97,7 +97,7 @@ struct QueryCalls {
     calls: Calls,
     /// How many parameters the statement has.
     given: usize,
-    /// Of those, and of one for each call.
+    /// The types of those parameters, then one for each call.
     types: Vec<DataType>,
 }
 

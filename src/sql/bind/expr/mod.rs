@@ -123,7 +123,7 @@ impl QueryBinder<'_> {
         }
     }
 
-    /// The nodes that [`QueryBinder::node`] leaves.
+    /// The nodes that [`QueryBinder::node`] does not handle.
     fn keyword_form(&mut self, node: &Sql) -> Result<Typed> {
         let text = |text: &str| Sql::value(ast::Value::SingleQuotedString(text.to_owned()));
         match node {

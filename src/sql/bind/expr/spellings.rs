@@ -1,4 +1,4 @@
-//! Built-in functions that are other spellings of a call, or a short expression over others.
+//! Built-in functions that are aliases of other functions or expand to short expressions.
 
 use super::{Typed, when};
 use crate::bind::query::QueryBinder;

@@ -11,7 +11,7 @@ use eddyline_expr::registry;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{Expr as Sql, Query};
 
-/// The same value, about which the optimizer knows nothing.
+/// Wraps an expression so that the optimizer cannot see through it.
 pub(crate) fn opaque(expr: Expr) -> Expr {
     registry::our_own(registry::CELL).expect("the binder's functions are registered").call(vec![expr])
 }
@@ -46,7 +46,7 @@ impl QueryBinder<'_> {
         Ok(value)
     }
 
-    /// The expression of a query that is nothing else.
+    /// The expression of a query that only selects one expression.
     pub(super) fn inlined(&mut self, rows: &RowSet) -> Result<Option<Typed>> {
         let value = only_column(rows)?;
         match &rows.plan {

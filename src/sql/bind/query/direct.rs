@@ -10,7 +10,7 @@ use eddyline_protocol::constraint::IndexMethod;
 use eddyline_protocol::{Catalog, Relation, TableDesc};
 use std::collections::BTreeSet;
 
-/// What a condition says about a column.
+/// A condition on a key column.
 #[derive(Clone, Copy)]
 enum Term<'e> {
     Compared(Operator, &'e Expr),
@@ -42,7 +42,7 @@ struct Planner<'q> {
     placed: Vec<usize>,
     /// Their columns, by relation and position.
     layout: Vec<(usize, usize)>,
-    /// The conditions that keys have not answered.
+    /// The conditions that no key lookup enforces.
     remaining: Vec<&'q Expr>,
     lines: Vec<String>,
 }
@@ -107,7 +107,7 @@ impl<'q> Planner<'q> {
         }
     }
 
-    /// The ways into a relation. With `takes_lists`, one key column may have several values.
+    /// The access paths of a relation. With `takes_lists`, one key column may have several values.
     fn paths(&self, at: usize, conditions: &[&'q Expr], takes_lists: bool) -> impl Iterator<Item = KeyPath<'q>> {
         let (own, catalog) = (self.query.relations[at].0, self.catalog);
         [own].into_iter().chain(catalog.indexes(own.id).map(AsRef::as_ref)).filter_map(move |relation| {
@@ -125,7 +125,7 @@ impl<'q> Planner<'q> {
         })
     }
 
-    /// The path that names the fewest rows.
+    /// The most selective path.
     fn by_key(&self, at: usize, conditions: &[&'q Expr], takes_lists: bool) -> Option<KeyPath<'q>> {
         let usable = self.paths(at, conditions, takes_lists).filter(|path| path.fixed.len() >= path.desc.distribution.max(1));
         usable.min_by_key(|path| (path.fixed.len() < path.desc.key.len(), std::cmp::Reverse(path.fixed.len())))
@@ -165,7 +165,7 @@ impl<'q> Planner<'q> {
         DirectRead { relation: path.relation.id, columns: used.into_iter().map(|place| (place.1, self.type_of(place).clone())).collect() }
     }
 
-    /// Whether a path gives the query's order backwards; `None`: it does not give it.
+    /// Whether the path must be scanned backwards for the query's order; `None` if it cannot provide that order.
     fn direction(&self, at: usize, path: &KeyPath<'q>) -> Option<bool> {
         let (fixed, rest) = path.desc.key.split_at(path.fixed.len());
         let is_fixed = |expr: &Expr| fixed.iter().any(|key| self.is_column(expr, (at, key.column)));
@@ -177,7 +177,7 @@ impl<'q> Planner<'q> {
                 && (wanted.asc == key.descending) == is_reversed
                 && (!has_nulls || (wanted.nulls_first != key.nulls_first) == is_reversed)
         });
-        // Further keys order the rows that a join makes of one.
+        // Additional sort keys would order the rows that a join produces from one row.
         (agrees && (wanted.len() <= rest.len() || self.query.relations.len() == 1)).then_some(is_reversed)
     }
 

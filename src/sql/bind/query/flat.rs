@@ -9,10 +9,10 @@ use eddyline_expr::walk::Walk;
 use eddyline_protocol::{Catalog, Relation};
 
 const MAX_RELATIONS: usize = 8;
-/// Of an expression, without the items of IN lists. It is evaluated on a thread with an ordinary stack.
+/// Maximum expression size, excluding IN lists. Expressions are evaluated on a thread with a normal stack.
 const MAX_NODES: usize = 200;
 
-/// See the module's documentation.
+/// A select-project-join query in normal form.
 #[derive(Default)]
 pub(super) struct FlatQuery<'c> {
     /// Each with its condition if it is the right side of a LEFT JOIN.
@@ -60,14 +60,14 @@ fn inlined(expr: &Expr, input: &datafusion::common::DFSchema, values: &[Expr]) -
 }
 
 impl<'c> FlatQuery<'c> {
-    /// `None`: the plan does more.
+    /// `None` if the plan has other operators.
     pub fn of(plan: &LogicalPlan, catalog: &'c Catalog) -> Option<Self> {
         let mut query = FlatQuery::default();
         query.output = query.columns(plan, catalog, Level::Top)?;
         Some(query)
     }
 
-    /// Takes a plan in, and gives the values of its columns.
+    /// Adds a plan to the query and returns the expressions of its columns.
     fn columns(&mut self, plan: &LogicalPlan, catalog: &'c Catalog, level: Level) -> Option<Vec<Expr>> {
         match plan {
             // Its conditions would be evaluated together with those above it.
@@ -124,7 +124,7 @@ impl<'c> FlatQuery<'c> {
     }
 }
 
-/// What may still come on the way down a plan.
+/// The clauses still allowed further down the plan.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Level {
     Top,

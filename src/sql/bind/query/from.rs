@@ -131,7 +131,7 @@ impl QueryBinder<'_> {
             return Ok(FromItem::named(self.view(view)?, &view.name));
         }
         let Some(relation) = binder.find(&name) else {
-            // RisingWave's catalog hides no name of a user.
+            // RisingWave's catalog tables do not shadow user relations.
             let is_its = name.schema.as_deref().is_none_or(|schema| schema == "rw_catalog");
             let source = is_its.then(|| binder.context.system.table("rw_catalog", &name.name)).flatten();
             return self.system_table(&name, source.ok_or_else(|| binder.unknown_relation(&name))?);

@@ -1,4 +1,4 @@
-//! Which column of which relation a column of a result is: RowDescription tells it, and JDBC's metadata and updatable results live by it.
+//! The source table and column of each result column, for RowDescription. JDBC's metadata and updatable result sets need them.
 
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use datafusion::logical_expr::{Expr, JoinType, LogicalPlan, TableScan};
@@ -8,7 +8,7 @@ use eddyline_protocol::{Catalog, ColumnDef, Relation};
 use eddyline_types::origin::WireColumn;
 use std::sync::Arc;
 
-/// The columns of a result with what is known of where they come from.
+/// Adds origin metadata to the result columns.
 pub(super) fn told(output: &SchemaRef, types: &[ColumnDef], plan: &LogicalPlan, catalog: &Catalog) -> SchemaRef {
     let fields = output.fields().iter().enumerate().map(|(position, field)| {
         let field = Field::clone(field);
@@ -36,7 +36,7 @@ pub(crate) fn with_padding(field: Field, value: &ColumnDef) -> Field {
     field.with_metadata(WireColumn { type_oid, modifier, ..known }.to_metadata())
 }
 
-/// A column that is one of a relation.
+/// Marks a field as a column of a relation.
 pub(crate) fn from(field: Field, relation: &Relation, column: usize) -> Field {
     let definition = &relation.columns[column];
     let number = relation.columns[..column].iter().filter(|c| !c.hidden).count() as i16 + 1;

@@ -14,7 +14,7 @@ use eddyline_types::{Error, Result, vector};
 use sqlparser::ast::{self, Query, SetExpr, Statement};
 use std::sync::Arc;
 
-/// A query with settled types.
+/// A query with final types.
 pub(crate) struct Planned {
     /// Decorrelated, not yet optimized.
     pub plan: LogicalPlan,
@@ -76,12 +76,12 @@ pub(crate) fn parse_query(sql: &str) -> Result<Box<Query>> {
     Err(Error::internal("a query was expected"))
 }
 
-/// A query of ours.
+/// Binds an internally generated query.
 pub(crate) fn bind_text(binder: &Binder<'_>, sql: &str) -> Result<SelectQuery> {
     bind_select(binder, parse_query(sql)?.as_ref())
 }
 
-/// A query of the user's, with its short cut if it has one.
+/// Binds a user's query, with its fast path if it has one.
 pub(crate) fn bind_select(binder: &Binder<'_>, query: &Query) -> Result<SelectQuery> {
     let planned = binder.plan_query(query)?;
     let parameters = planned.parameters.clone();

@@ -1,4 +1,4 @@
-//! EXPLAIN ANALYZE: of a query, what its operators did; of a running job, what they have done since it was built.
+//! EXPLAIN ANALYZE: operator statistics of a query, or of a running job since it was started.
 
 use crate::bind::{Binder, bind, query};
 use crate::parse::Tree;
@@ -7,7 +7,7 @@ use eddyline_protocol::RelationKind;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{ObjectName, Spanned, Statement};
 
-/// A query that is run for its figures.
+/// EXPLAIN ANALYZE of a query.
 pub(crate) fn bind_analyze(inner: &Parsed, context: &BindContext<'_>) -> Result<Bound> {
     match bind(inner, context, &[])? {
         Bound::Query(select) => {

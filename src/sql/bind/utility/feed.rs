@@ -1,4 +1,4 @@
-//! Change feeds: what is followed, and the columns that a follower gets.
+//! SUBSCRIBE and CREATE SUBSCRIPTION: the relation and the columns of a change feed.
 
 use crate::bind::Binder;
 use crate::parse::{FeedTree, SubscriptionTree};
@@ -13,7 +13,7 @@ use sqlparser::ast::{ObjectName, Spanned};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long changes are kept if nothing is said.
+/// The default retention of a subscription.
 const RETENTION: Duration = Duration::from_secs(24 * 3600);
 
 /// A table or materialized view.

@@ -38,7 +38,7 @@ pub(crate) fn bind_show(binder: &Binder<'_>, tree: &ShowTree) -> Result<Bound> {
             rows(&["Name"], names)
         }
         ShowTree::Jobs => {
-            // How far they are is known where they run.
+            // Progress is runtime state, so it comes from a system table.
             const JOBS: &str = "SELECT id AS \"Id\", definition AS \"Statement\", progress AS \"Progress\" \
                  FROM eddy_catalog.jobs WHERE status = 'creating' ORDER BY id";
             crate::bind::query::bind_text(binder, JOBS).map(|select| Bound::Query(Box::new(SelectQuery { tag: "SHOW", ..select })))

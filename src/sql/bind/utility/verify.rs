@@ -6,7 +6,7 @@ use eddyline_protocol::{Fragment, Head, RelationKind};
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{Ident, ObjectName, Spanned, Statement};
 
-/// Behind a view's name: its query.
+/// A suffix that makes a view's name resolve to its query.
 pub(crate) const DEFINITION: &str = "\u{1}definition";
 
 impl Parsed {

@@ -20,7 +20,7 @@ use eddyline_protocol::plan::{Expr, JoinKind, SparedRows, TimeBound, TimeStep};
 /// One for each column.
 pub(crate) type ColumnBounds = Vec<Option<TimeBound>>;
 
-/// What an operator's state table can do without.
+/// The bound below which rows of a state table expire.
 pub(crate) struct StateBound {
     /// Which side of a join.
     pub side: usize,
@@ -45,7 +45,7 @@ pub(crate) fn watermarks(plan: &StreamPlan) -> ColumnBounds {
     bounds
 }
 
-/// Those of the columns that are times, by position.
+/// The watermarks of the time-typed columns, by position.
 pub(crate) fn time_bounds(plan: &StreamPlan) -> Vec<(usize, TimeBound)> {
     let bounds = watermarks(plan).into_iter().enumerate();
     bounds.filter_map(|(at, bound)| Some((at, bound?))).filter(|(at, _)| is_time(plan.schema[*at].data_type())).collect()
@@ -63,7 +63,7 @@ fn derived(plan: &StreamPlan, inputs: &[ColumnBounds]) -> ColumnBounds {
         let passes = |at: &usize| rows.partition.contains(at) || time == Some(*at);
         (0..plan.schema.len()).map(|at| first.get(at).cloned().flatten().filter(|_| passes(&at))).collect::<ColumnBounds>()
     };
-    // Rows wait by one column, so only what follows from that column keeps its promise.
+    // Rows are buffered by one column, so only watermarks derived from that column remain valid.
     let held = |bounds: ColumnBounds, by: usize| {
         bounds.iter().map(|bound| bound.clone().filter(|bound| follows(bound, bounds[by].as_ref()))).collect()
     };
@@ -173,7 +173,7 @@ impl TimeOrder {
         Some(inputs[1 - self.side][self.earlier].clone()?.then(&[TimeStep::Shift(self.distance)]))
     }
 
-    /// Neither is such a row retracted.
+    /// Below this bound such a row is not retracted either.
     fn settled_below(self, plan: &StreamPlan, inputs: &[ColumnBounds]) -> Option<TimeBound> {
         let unmatched = self.unmatched_below(inputs)?;
         if plan.inputs[self.side].append_only { Some(unmatched) } else { Some(inputs[self.side][self.later].clone()?.and(unmatched)) }

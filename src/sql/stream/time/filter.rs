@@ -51,7 +51,7 @@ fn is_range(op: Operator) -> bool {
     matches!(op, Operator::Gt | Operator::GtEq | Operator::Lt | Operator::LtEq)
 }
 
-/// The filter over an input that is placed by its key or by all its columns, unless it is placed already.
+/// A dynamic filter. An input without a distribution is partitioned by its key, or else by all columns.
 fn dynamic_filter(input: StreamPlan, filter: FilterOp, value: Option<StreamPlan>) -> Result<StreamPlan> {
     if let Some(field) = input.schema.iter().find(|field| !key::is_supported(field.data_type())) {
         let name = eddyline_expr::pg_types::name(field.data_type());
@@ -74,7 +74,7 @@ fn dynamic_filter(input: StreamPlan, filter: FilterOp, value: Option<StreamPlan>
     Ok(plan)
 }
 
-/// The same for an expression over the input, which has the input's columns again.
+/// The same for an expression over the input. The output has the input's columns.
 fn compared(input: StreamPlan, schema: &DFSchema, value: Logical, filter: FilterOp, bound: Option<StreamPlan>) -> Result<StreamPlan> {
     let width = input.schema.len();
     let found = side(input, schema, &[value])?;
@@ -190,7 +190,7 @@ impl Lower<'_> {
         if !self.closes || plan.append_only {
             return Ok(plan);
         }
-        // The column that tells may be one that is about to be dropped.
+        // The projection may drop the watermark column.
         if let Op::Select { columns } = &plan.op {
             let closed = self.closed(plan.inputs[0].clone())?.select(columns.clone());
             return Ok(StreamPlan { schema: plan.schema, ..closed });
@@ -199,7 +199,7 @@ impl Lower<'_> {
         let kept = |at: &usize| bounds.iter().flatten().filter(|bound| follows(bound, bounds[*at].as_ref())).count();
         let candidates = (0..bounds.len()).filter(|at| bounds[*at].is_some() && !plan.schema[*at].data_type().is_nested());
         let Some(column) = candidates.rev().max_by_key(kept) else { return Ok(plan) };
-        // An aggregate looks at all its groups whenever the bound moves, which that of a window does rarely.
+        // An aggregate scans all groups whenever the bound moves, which is rare for a window bound.
         let is_stepwise =
             bounds[column].iter().flat_map(|bound| &bound.0).all(|term| term.steps.iter().any(|step| matches!(step, TimeStep::Map(..))));
         if let Op::Agg { calls, closes, .. } = &mut plan.op

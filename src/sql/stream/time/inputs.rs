@@ -84,7 +84,7 @@ pub(crate) fn group_inputs(tree: &mut StreamPlan) {
     visit(tree, &mut |node| closing.extend(closing_bound(node).map(|(_, bound)| bound.0.iter().map(|term| term.origin).collect())));
     change_inputs(tree, &mut |input| {
         let relation = &input.relation;
-        // Setting one half of an update aside would leave the other one behind.
+        // Rejecting half of an update as late would leave the other half applied.
         for column in input.columns.iter_mut().filter(|_| relation.append_only) {
             let group: BTreeSet<u32> = closing.iter().filter(|origins| origins.contains(&column.origin)).flatten().copied().collect();
             if group.is_empty() {

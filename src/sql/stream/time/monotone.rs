@@ -1,4 +1,4 @@
-//! Expressions that never fall while their one variable rises.
+//! Recognizes expressions that are monotonically non-decreasing in one variable.
 
 use arrow::datatypes::DataType;
 use datafusion::common::tree_node::{Transformed, TreeNode};

@@ -25,7 +25,7 @@ pub(crate) struct TemporalOp {
     /// The table or its index.
     pub relation: Arc<Relation>,
     pub keys: Vec<usize>,
-    /// How many of the keys place a row.
+    /// The number of keys that are distribution columns.
     pub distribution: usize,
     pub is_outer: bool,
     pub residual: Option<Expr>,
@@ -94,7 +94,7 @@ fn equated(join: &Join, right: &LookedUp<'_>) -> Vec<(usize, Logical)> {
 }
 
 impl Lower<'_> {
-    /// The table or index whose key the equalities say most of, and the values of those key columns.
+    /// The table or index whose key the equalities cover best, and the values of those key columns.
     fn lookup_path(&self, id: ObjectId, equated: &[(usize, Logical)]) -> Result<(Arc<Relation>, &TableDesc, Vec<Logical>)> {
         let table = self.catalog.relations.get(&id).ok_or_else(|| Error::internal(format!("relation {id} is not in the catalog")))?;
         let path = |relation: &Arc<Relation>| {

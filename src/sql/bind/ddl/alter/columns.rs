@@ -130,7 +130,7 @@ impl Altering<'_, '_> {
         table
     }
 
-    /// Who cannot do without a column that is not there any more: by their queries, and by what runs.
+    /// The relations whose query or running job needs a column that `table` no longer has.
     fn readers_of(&self, position: usize, table: Relation) -> Vec<Arc<Relation>> {
         let known = self.binder.context.catalog;
         let mut catalog = known.clone();
@@ -140,7 +140,7 @@ impl Altering<'_, '_> {
         let runs_over = |reader: &Relation| {
             let Some(job) = known.jobs.get(&reader.id.into()) else { return false };
             let scans = |head: &Head| matches!(head, Head::Backfill { upstream, columns, .. } if *upstream == self.new.id && columns.contains(&position));
-            // To a backfill all columns go; it says itself which it takes.
+            // A backfill's edge carries all columns; its head lists those that it uses.
             let takes_all = |e: &Edge| job.graph.fragments.iter().any(|f| f.id == e.to && matches!(f.head, Head::Backfill { .. }));
             job.graph.edges.iter().any(|e| Some(e.from) == output && e.columns.contains(&position) && !takes_all(e))
                 || job.graph.fragments.iter().any(|f| scans(&f.head))
@@ -178,7 +178,7 @@ impl Altering<'_, '_> {
         let column = &mut self.new.columns[position];
         column.name = new.to_owned();
         column.history.push((NOW, Some(old.clone())));
-        // Views know the old name, functions are planned again with every call.
+        // Views keep resolving the old name, but function bodies are bound again at every call.
         let readers = self.readers_of(position, self.new.clone());
         let broken = readers.iter().find(|r| r.function.is_some());
         broken.map_or(Ok(()), |f| {
@@ -187,7 +187,7 @@ impl Altering<'_, '_> {
         })
     }
 
-    /// What has a value of its own kind has no default.
+    /// Rejects generated and identity columns, whose default cannot be changed.
     fn check_plain(&self, column: &ColumnDef) -> Result<()> {
         let what = match (&column.generated, column.identity) {
             (Some(_), _) => "a generated column",
@@ -274,7 +274,7 @@ pub(super) fn rename_in(text: &mut String, old: &str, new: &str) -> Result<()> {
     Ok(())
 }
 
-/// An expression over columns with another name for one of them; `None`: it does not name that one.
+/// Renames a column in an expression; `None` if the expression does not mention it.
 fn replaced(text: &str, old: &str, new: Option<&str>) -> Result<Option<String>> {
     struct Names<'a> {
         old: &'a str,

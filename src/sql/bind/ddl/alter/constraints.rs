@@ -25,7 +25,7 @@ impl Altering<'_, '_> {
         tree.name.iter().try_for_each(|name| constraints::check_name_free(self.binder.context.catalog, &self.new, name, &self.steps))?;
         let key = constraints::positions(&self.new, &tree.columns, "primary key")?;
         key.iter().for_each(|column| (self.new.columns[*column].nullable, self.new.columns[*column].required) = (false, false));
-        // The row id keeps its position: constraints and indexes name columns by theirs.
+        // The row ID keeps its position, because constraints and indexes refer to columns by position.
         std::mem::replace(&mut self.new.key, key).into_iter().for_each(|row_id| self.new.columns[row_id].drop_as(row_id + 1));
         self.new.rules.key_name = tree.name.clone().filter(|name| *name != self.new.key_name());
         self.rewrite("adding a primary key")

@@ -1,7 +1,7 @@
-//! ALTER TABLE and ALTER SOURCE: a relation with other columns or constraints.
+//! ALTER TABLE and ALTER SOURCE for columns and constraints.
 //!
-//! New columns come last in storage, dropped ones stay there without a name, so what is stored and what runs over the table keep their places. Views know the
-//! columns by the names, and as many of them, as when they were created ([`ColumnDef::name_for`]). Another type or key rewrites the table.
+//! New columns are appended in storage and dropped ones stay as unnamed columns, so positions in stored rows and running jobs are stable.
+//! A view sees the columns and names from when it was created ([`ColumnDef::name_for`]). Changing a type or the key rewrites the table.
 
 mod columns;
 mod constraints;
@@ -25,7 +25,7 @@ use std::sync::Arc;
 
 const TAG: &str = "ALTER TABLE";
 
-/// Stands for the number that the next relation gets.
+/// A placeholder for the next object ID.
 const NOW: ObjectId = ObjectId(0);
 
 pub(crate) fn bind_alter(binder: &Binder<'_>, tree: &AlterTree) -> Result<Bound> {
@@ -110,7 +110,7 @@ fn is_new_column(relation: &Relation, name: &str, if_not_exists: bool) -> Result
 fn finish_relation(binder: &Binder<'_>, new: &mut Relation) -> Result<()> {
     let read = create::read_columns(new);
     if let Some(spec) = &mut new.spec {
-        // A dropped column shifts those behind it.
+        // Dropping a column shifts the later ones.
         spec.key = spec.key.iter().filter_map(|at| read.iter().position(|column| column.name == spec.columns[*at].name)).collect();
         spec.columns = read;
     }
@@ -130,9 +130,9 @@ struct Altering<'a, 'b> {
     binder: &'a Binder<'b>,
     old: &'a Arc<Relation>,
     new: Relation,
-    /// All but the table's own change, which [`Altering::finish`] puts among them.
+    /// All steps except the table's own change, which [`Altering::finish`] inserts.
     steps: Vec<DdlStep>,
-    /// Of new SERIAL and identity columns.
+    /// Sequences of new SERIAL and identity columns.
     sequences: Vec<Relation>,
     /// Old and new names of columns.
     renamed: Vec<(String, String)>,
@@ -178,7 +178,7 @@ impl Altering<'_, '_> {
         dml::visible_column(&self.new, &column.name).map_err(|e| e.with_position(column.position))
     }
 
-    /// Does something with a column; what is wrong with it is said at its name.
+    /// Applies an action to a column and reports errors at the position of its name.
     fn at(&mut self, column: &Named, act: impl FnOnce(&mut Self, usize) -> Result<()>) -> Result<()> {
         act(self, self.position(column)?).map_err(|e| e.with_position(column.position))
     }
@@ -230,7 +230,7 @@ impl Altering<'_, '_> {
 
     /// The table's own change, and the values of its new columns.
     fn in_place(&self) -> Result<Vec<DdlStep>> {
-        // What runs knows types and what may be NULL, not names.
+        // The running job depends on types and nullability, not on names.
         let stored = |r: &Relation| r.columns.iter().map(|c| (c.data_type.clone(), c.nullable)).collect::<Vec<_>>();
         let is_same = stored(&self.new) == stored(self.old) && self.new.spec == self.old.spec;
         let graph = if is_same { None } else { Some(Box::new(plan_table(self.binder, &self.new)?)) };
@@ -240,7 +240,7 @@ impl Altering<'_, '_> {
         Ok(std::iter::once(DdlStep::Change(change)).chain(fill.map(|dml| DdlStep::Fill(Box::new(dml)))).collect())
     }
 
-    /// The table's successor. Constraints on converted columns are bound and validated again.
+    /// The steps that rewrite the table. Constraints on converted columns are bound and validated again.
     fn rewritten(&mut self) -> Result<Vec<DdlStep>> {
         let is_converted = |columns: &[usize]| columns.iter().any(|column| self.conversions.contains_key(column));
         let (mut table, mut names) = (self.new.clone(), Vec::new());
