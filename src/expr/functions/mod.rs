@@ -1,8 +1,8 @@
 //! Postgres' functions and operators: each name has the signatures that PostgreSQL has, and a call is resolved as there.
 //!
-//! Reading order: [`types`] (what signatures are written in), [`mod@resolve`] (which signature a call means), [`kernel`] (from a function of values to one of
-//! columns), this file (the registry), and a module for each chapter of Postgres' documentation. What stands here was compared with PostgreSQL over a
-//! grid of arguments (`tests/it/functions.rs`); a function that is not offered does not exist, whatever the engine below knows.
+//! Reading order: [`types`] (signature types), [`mod@resolve`] (overload resolution), [`kernel`] (vectorization),
+//! this file (the registry), and a module for each chapter of Postgres' documentation. These functions are compared with PostgreSQL over a
+//! grid of arguments (`tests/it/functions.rs`). DataFusion's other functions are not callable unless explicitly exposed.
 
 pub mod kernel;
 pub mod resolve;
@@ -18,15 +18,18 @@ mod finalizers;
 mod format_numbers;
 mod format_times;
 mod json;
+mod json_modify;
 mod jsonpath;
 mod maps;
 mod matcher;
 mod math;
 mod networks;
 mod numerics;
+mod parse_times;
 mod regexes;
 mod series;
 mod text;
+mod time_template;
 mod type_of;
 mod variadic;
 mod vectors;
@@ -58,7 +61,7 @@ use types::Type;
 /// The type of a result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Returns {
-    /// Always this.
+    /// A fixed type.
     Type(Type),
     /// That of the call's `anyelement`.
     Element,
@@ -73,7 +76,7 @@ pub enum Returns {
 /// A signature and what it computes.
 #[derive(Clone, Copy)]
 pub struct Overload {
-    /// An operator has its sign as its name.
+    /// The function name or operator symbol.
     pub name: &'static str,
     /// Types of the parameters.
     pub args: &'static [Type],
@@ -120,7 +123,7 @@ pub fn chapters() -> Vec<(&'static str, Vec<Overload>)> {
         ("Text", [text::all(), variadic::all()].concat()),
         ("Bytes", bytes::all()),
         ("Regular expressions", regexes::all()),
-        ("Formatting", [format_times::all(), format_numbers::all()].concat()),
+        ("Formatting", [format_times::all(), parse_times::all(), format_numbers::all()].concat()),
         ("Dates and times", dates::all()),
         ("JSON", [json::all(), jsonpath::all()].concat()),
         ("Arrays", [arrays::all(), containers::all(), finalizers::all(), series::all(), maps::all(), enums::all()].concat()),
@@ -187,7 +190,7 @@ impl Hash for Function {
     }
 }
 
-/// Functions that give another value each time.
+/// Functions whose result can differ between calls.
 const VOLATILE: [&str; 5] = ["random", "gen_random_uuid", "clock_timestamp", "timeofday", EMBEDDING];
 
 fn external(error: Error) -> DataFusionError {
@@ -258,7 +261,7 @@ impl Function {
         BY_NAME.get(name).and_then(|function| function.inner().downcast_ref::<Function>()).ok_or_else(|| resolve::unknown(name, &[]))
     }
 
-    /// The signature that a call means, and the arguments in its types. A constant has one row.
+    /// Resolves the overload and casts the arguments to its types. A constant has one row.
     fn arguments(&self, args: &[ColumnarValue]) -> Result<(Choice<'_>, Vec<ArrayRef>)> {
         let types: Vec<DataType> = args.iter().map(ColumnarValue::data_type).collect();
         let choice = self.choose(&types)?;
@@ -283,7 +286,7 @@ impl Function {
     }
 }
 
-/// `pg_typeof` of a type: without what stands in brackets behind it.
+/// `pg_typeof` of a type: its name without type modifiers.
 pub fn type_name(of: &DataType) -> String {
     if let DataType::Struct(_) = of {
         return "record".into();

@@ -1,6 +1,6 @@
 //! The dates and times of `.datetime()` in a JSON path.
 
-use crate::functions::format_times::{TemplateValue, read_whole};
+use crate::functions::parse_times::{TemplateValue, read_whole};
 use eddyline_types::time_zone::{Zone, offset_text};
 use eddyline_types::value_text::civil_from_days;
 use eddyline_types::{Error, Result, SqlState};
@@ -59,7 +59,7 @@ pub(super) fn compare(left: &TemplateValue, right: &TemplateValue, zone: Option<
     let zone = match zone {
         _ if left.offset.is_some() == right.offset.is_some() => Zone::UTC,
         Some(zone) => zone,
-        // A data error, so that a view reports the row and goes on.
+        // A data error, so that a view records the row and continues.
         None => {
             let message = format!("cannot compare {} and {} without time zone usage", type_name(left), type_name(right));
             return Err(Error::user(SqlState::DATA_EXCEPTION, message).with_hint("Use a *_tz() function for time zone support."));

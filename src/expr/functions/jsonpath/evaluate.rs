@@ -3,7 +3,7 @@
 use super::datetime;
 use super::syntax::{Accessor, JsonPath, PathExpr, PathPredicate};
 use crate::errors::{from_arrow, is_data_error};
-use crate::functions::format_times::TemplateValue;
+use crate::functions::parse_times::TemplateValue;
 use crate::functions::regexes::is_match;
 use crate::operators::numeric;
 use arrow::array::Decimal256Array;
@@ -85,7 +85,7 @@ pub(super) fn run<'a>(path: &JsonPath, input: PathInput<'a>, out: &mut Vec<PathI
     if steps.get() > MAX_STEPS { Err(too_expensive()) } else { outcome }
 }
 
-/// A data error, so that a view reports the row and goes on.
+/// A data error, so that a view records the row and continues.
 fn too_expensive() -> Error {
     Error::user(SqlState::DATA_EXCEPTION, format!("jsonpath evaluation exceeds {MAX_STEPS} steps"))
 }
