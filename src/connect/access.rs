@@ -1,4 +1,4 @@
-//! What sources and sinks may reach of the machine that the server runs on: its files, and object stores in its name.
+//! Access control for the local files and object stores that sources and sinks open with the server's identity.
 
 use crate::file::Place;
 use crate::grants::Owner;
@@ -8,28 +8,28 @@ use eddyline_protocol::connector::options::{self, OptionType};
 use eddyline_types::{Error, Result, SqlState};
 use std::path::{Component, Path, PathBuf};
 
-/// Folders of the system, which nobody reads unless the server was told so.
+/// System directories, denied unless `--file-roots` includes them.
 const SYSTEM: &[&str] = &["/boot", "/dev", "/etc", "/proc", "/run", "/sys", "/var/log", "/var/run"];
 
 /// The system's public certificate authorities, which any connector may trust.
 const TRUST_STORES: &[&str] = &["/etc/ssl/certs", "/etc/ssl/cert.pem", "/etc/pki/tls/certs", "/etc/pki/ca-trust/extracted"];
 
-/// The size limit of what is read whole: a schema with its imports, a key or certificate, a registry's reply, a manifest.
+/// The size limit of inputs that are loaded whole: a schema with its imports, a key or certificate, a registry response, a manifest.
 pub(crate) const MAX_WHOLE_BYTES: u64 = 16 << 20;
 
-/// What the server's settings allow.
+/// The files and object stores that the server's settings allow connectors to use.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Access {
-    /// Folders whose files may be read. Empty: all but those of the system, and no hidden ones outside the folder for temporary files.
+    /// Readable directories. If empty, everything except system directories and hidden files outside the temporary directory.
     pub file_roots: Vec<PathBuf>,
-    /// Endpoints of object stores for users who are no superusers, besides Amazon's own.
+    /// Object store endpoints that non-superusers may use, in addition to Amazon S3.
     pub store_endpoints: Vec<String>,
-    /// Whether a path without a key may open what the identity of the machine opens.
+    /// Whether a URL without credentials may use the machine's cloud identity.
     pub cloud_identity: bool,
 }
 
 impl Access {
-    /// Refuses a connector that names a file or store which its owner must not reach. `revealed` is `declared` with the values of its secrets.
+    /// Rejects a connector that names a file or store that its owner may not access. `revealed` is `declared` with its secrets decrypted.
     pub fn authorize(&self, declared: &ConnectorSpec, revealed: &ConnectorSpec, owner: Owner<'_>) -> Result<()> {
         if !owner.is_superuser() {
             check_own_key(revealed)?;
@@ -55,7 +55,7 @@ impl Access {
         }
     }
 
-    /// Refuses a source or sink whose path leads where it must not.
+    /// Rejects a source or sink whose path is not allowed.
     fn check(&self, spec: &ConnectorSpec, is_superuser: bool) -> Result<()> {
         let Some(place) = crate::connectors::place(spec)? else { return Ok(()) };
         if place.store_url.starts_with("fs:") {
@@ -100,7 +100,7 @@ impl Access {
         self.check_resolved(&resolved(&std::path::absolute(path).unwrap_or_else(|_| path.to_owned())))
     }
 
-    /// The same for a file that is read whole. That it is missing is said by who reads it.
+    /// Checks a file that is loaded whole. A missing file is reported later, by its reader.
     fn check_whole_file(&self, path: &Path) -> Result<()> {
         self.check_file(path)?;
         match std::fs::metadata(path) {
@@ -138,12 +138,12 @@ fn hidden() -> Error {
     refused("sources may not read hidden files").with_hint(ROOTS_HINT)
 }
 
-/// The error for what exceeds [`MAX_WHOLE_BYTES`].
+/// The error for an input above [`MAX_WHOLE_BYTES`].
 pub(crate) fn too_large(what: impl std::fmt::Display) -> Error {
     Error::user(SqlState::OUT_OF_MEMORY, format!("{what} is larger than {} MiB", MAX_WHOLE_BYTES >> 20))
 }
 
-/// Whether a path is in one of the system's stores of authorities, or is librdkafka's word for them.
+/// Whether a path is in a system trust store, or is librdkafka's keyword for one.
 fn is_trust_store(path: &Path) -> bool {
     let is_plain = path.components().all(|part| part != Component::ParentDir);
     path == Path::new("probe") || is_plain && TRUST_STORES.iter().any(|store| path.starts_with(store))
@@ -161,7 +161,7 @@ fn named_files(spec: &ConnectorSpec) -> Vec<(&str, PathBuf)> {
     files.into_iter().map(|(name, path)| (name, path_of(name, &path))).collect()
 }
 
-/// Files of the server's machine, and buckets that its own identity opens, are for superusers: others bring their own key.
+/// Requires explicit credentials: only superusers may use local files or the server's cloud identity.
 fn check_own_key(spec: &ConnectorSpec) -> Result<()> {
     match crate::connectors::place(spec)? {
         Some(place) if !brings_own_key(&place)? => {
@@ -182,7 +182,7 @@ pub(crate) fn refused(message: &str) -> Error {
     Error::user(SqlState::INSUFFICIENT_PRIVILEGE, message)
 }
 
-/// Where a path leads, as far as it is there; what is not there yet follows as it is written, without a way back up.
+/// Canonicalizes the existing prefix of a path and appends the rest, resolving `..` lexically.
 fn resolved(path: &Path) -> PathBuf {
     let there = path.ancestors().find_map(|known| Some((known.canonicalize().ok()?, path.strip_prefix(known).ok()?)));
     let (mut whole, rest) = there.unwrap_or((PathBuf::from("/"), path));

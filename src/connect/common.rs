@@ -12,19 +12,19 @@ const SOURCE_LIMIT: &str = "source_rate_limit";
 const SINK_LIMIT: &str = "sink_rate_limit";
 const COMMON: [&str; 4] = [SOURCE_LIMIT, SINK_LIMIT, "paused", "on_error"];
 
-/// What becomes of a record that a source cannot read, or of a row that a target rejects.
+/// How to handle a record that a source cannot decode, or a row that a sink's target rejects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnError {
-    /// It goes to `eddy_catalog.errors`.
+    /// Skip it and record it in `eddy_catalog.errors`.
     Record,
-    /// Nothing behind it is taken.
+    /// Stop at it.
     Stop,
-    /// It is sent again and again. Only for sinks.
+    /// Retry it indefinitely. Sinks only.
     Retry,
 }
 
 impl OnError {
-    /// What a sink's options say.
+    /// Parses a sink's `on_error`.
     pub fn of_sink(spec: &ConnectorSpec) -> Result<Self> {
         of_sink(spec).map(|common| common.on_error)
     }
@@ -78,12 +78,12 @@ pub(crate) fn changed<'a>(old: &'a BTreeMap<String, String>, new: &'a BTreeMap<S
     old.keys().chain(new.keys()).map(String::as_str).filter(|name| !COMMON.contains(name) && old.get(*name) != new.get(*name))
 }
 
-/// Whether a change of options concerns the other side, which should then be asked.
+/// Whether changing the options requires a new connection check.
 pub fn needs_reach(old: &BTreeMap<String, String>, new: &BTreeMap<String, String>) -> bool {
     changed(old, new).next().is_some()
 }
 
-/// A reader that ends at the first record that cannot be read: nothing behind it is taken.
+/// A reader that fails at the first undecodable record.
 pub(crate) struct StrictReader(pub(crate) Box<dyn SourceReader>);
 
 #[async_trait]
@@ -98,7 +98,7 @@ impl SourceReader for StrictReader {
     }
 }
 
-/// A reader that gives nothing.
+/// A reader that never returns rows.
 pub(crate) struct PausedReader;
 
 #[async_trait]
@@ -108,7 +108,7 @@ impl SourceReader for PausedReader {
     }
 }
 
-/// A reader that gives no more rows than it may.
+/// A rate-limited reader.
 pub(crate) struct ThrottledReader {
     reader: Box<dyn SourceReader>,
     pace: Pace,
@@ -134,7 +134,7 @@ impl SourceReader for ThrottledReader {
     }
 }
 
-/// A writer with the rate limit of its sink, if that has one.
+/// Wraps a writer with its sink's rate limit, if any.
 pub fn throttled(spec: &ConnectorSpec, writer: Box<dyn SinkWriter>) -> Result<Box<dyn SinkWriter>> {
     Ok(match of_sink(spec)?.limit {
         Some(limit) => Box::new(ThrottledWriter { writer, limit, pace: Pace::new(Some(limit as f64)) }),
@@ -142,10 +142,10 @@ pub fn throttled(spec: &ConnectorSpec, writer: Box<dyn SinkWriter>) -> Result<Bo
     })
 }
 
-/// A writer that takes no more rows than it may.
+/// A rate-limited writer.
 struct ThrottledWriter {
     writer: Box<dyn SinkWriter>,
-    /// 0: a pause.
+    /// Rows per second; 0 means paused.
     limit: u64,
     pace: Pace,
 }
@@ -158,7 +158,7 @@ impl SinkWriter for ThrottledWriter {
 
     fn batching(&self) -> Batching {
         let own = self.writer.batching();
-        // What is due while the writer would wait anyway, and at least a tenth of a second's worth.
+        // The rows allowed during the linger time, or during 100 ms if that is longer.
         let due = (self.limit as f64 * own.linger.as_secs_f64().max(0.1)) as usize;
         Batching { rows: own.rows.min(due.max(1)), ..own }
     }

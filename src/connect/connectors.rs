@@ -1,4 +1,4 @@
-//! The registry of connectors, and all that is done by a connector's name.
+//! The connector registry, and dispatch by connector name.
 
 use crate::access::Access;
 use crate::common::{self, PausedReader, StrictReader, ThrottledReader};
@@ -18,9 +18,9 @@ use std::collections::BTreeMap;
 
 /// Checks options and columns; its errors name option and value, with SQLSTATE 22023.
 type Validate = fn(&ConnectorSpec) -> Result<()>;
-/// Asks the other side whether it is there. Takes a few seconds at most.
+/// Checks that the external system is reachable. Takes a few seconds at most.
 type Reach = fn(ConnectorSpec) -> BoxFuture<'static, Result<()>>;
-/// Rows of the error records that can be decoded now, and the errors of the others.
+/// Decodes error records again. Returns the decoded rows and the remaining errors.
 type Replay = for<'a> fn(&'a ConnectorSpec, &'a Defaults, &'a [Undecoded], &'a Access) -> BoxFuture<'a, Result<(RecordBatch, Vec<Error>)>>;
 
 /// One entry of the registry.
@@ -28,9 +28,9 @@ struct Connector {
     name: &'static str,
     source: Option<SourceConnector>,
     sink: Option<SinkConnector>,
-    /// Options that ALTER may change, besides the common ones. A name that ends with a dot stands for all that start with it.
+    /// Options that ALTER may change, besides the common ones. A name with a trailing dot is a prefix.
     alterable: &'static [&'static str],
-    /// The files that it reaches, which [`crate::access`] has to allow.
+    /// The location of its files, for [`crate::access`] to authorize.
     place: Option<fn(&ConnectorSpec) -> Result<Place>>,
 }
 
@@ -40,7 +40,7 @@ struct SourceConnector {
     /// `None`: rows arrive as requests.
     open: Option<fn(&ConnectorSpec, ReaderStart) -> Result<Box<dyn SourceReader>>>,
     replay: Replay,
-    /// Whoever creates a view over it expects rows right away.
+    /// A new view over this source is expected to have rows immediately.
     gives_rows_at_once: bool,
 }
 
@@ -70,7 +70,7 @@ const FILE_SINK: Connector = Connector {
         open: Some(|opening| Box::pin(async move { Ok(Box::new(file::FileWriter::open(opening)?) as _) })),
     }),
     alterable: &["s3.credentials.", "rollover_seconds"],
-    place: Some(file::place),
+    place: Some(file::file_location),
     ..NEITHER
 };
 
@@ -241,7 +241,7 @@ pub fn validate(spec: &ConnectorSpec) -> Result<()> {
     (source(spec)?.validate)(&common.own)
 }
 
-/// Asks what a source reads from whether it is there, as who creates the source would want to know. Takes a few seconds at most.
+/// Checks that a source's external system is reachable. Takes a few seconds at most.
 pub async fn reach(spec: &ConnectorSpec) -> Result<()> {
     let Some(reach) = source(spec)?.reach else { return Ok(()) };
     reach(common::of_source(spec)?.own).await
@@ -255,7 +255,7 @@ pub fn open(spec: &ConnectorSpec, start: ReaderStart) -> Result<Box<dyn SourceRe
     }
     let open = source(spec)?.open.ok_or_else(|| Error::internal(format!("connector \"{}\" has no reader", spec.connector)))?;
     if common.limit == Some(0) {
-        // It holds no shared connection: after the pause the saved offsets are checked against what is there then.
+        // A paused reader holds no shared connection: on resume, the saved offsets are validated again.
         return Ok(Box::new(PausedReader));
     }
     let reader = open(&common.own, start)?;
@@ -266,7 +266,7 @@ pub fn open(spec: &ConnectorSpec, start: ReaderStart) -> Result<Box<dyn SourceRe
     })
 }
 
-/// Error records that are rows of these columns now, and why the others are none.
+/// Decodes error records with the current columns. Returns the decoded rows and the remaining errors.
 pub async fn decode_again(
     spec: &ConnectorSpec,
     defaults: &Defaults,
@@ -276,12 +276,12 @@ pub async fn decode_again(
     (source(spec)?.replay)(&common::of_source(spec)?.own, defaults, records, access).await
 }
 
-/// Whether whoever creates a view over the source expects rows right away.
+/// Whether a new view over the source is expected to have rows immediately.
 pub fn gives_rows_at_once(spec: &ConnectorSpec) -> bool {
     source(spec).is_ok_and(|source| source.gives_rows_at_once)
 }
 
-/// Refuses a name that is no connector of sinks.
+/// Rejects a name that is not a sink connector.
 pub fn check_sink_connector(name: &str) -> Result<()> {
     sink(&ConnectorSpec { connector: name.to_owned(), ..ConnectorSpec::default() }).map(drop)
 }
@@ -291,7 +291,7 @@ pub fn validate_sink(spec: &ConnectorSpec) -> Result<()> {
     (sink(spec)?.validate)(&common::of_sink(spec)?.own)
 }
 
-/// Asks the target whether it is there and takes what the sink will send. Takes a few seconds at most.
+/// Checks that a sink's target is reachable and accepts its rows. Takes a few seconds at most.
 pub async fn reach_sink(spec: &ConnectorSpec) -> Result<()> {
     let Some(reach) = sink(spec)?.reach else { return Ok(()) };
     reach(common::of_sink(spec)?.own).await
@@ -304,7 +304,7 @@ pub async fn open_sink(opening: SinkOpening) -> Result<Box<dyn SinkWriter>> {
     common::throttled(&spec, open(SinkOpening { spec: common::of_sink(&spec)?.own, ..opening }).await?)
 }
 
-/// An option that says what is read or written and is another one in `new`.
+/// An option that differs in `new` although ALTER may not change it.
 pub fn fixed_option<'a>(spec: &'a ConnectorSpec, new: &'a BTreeMap<String, String>) -> Option<&'a str> {
     let alterable = find(spec).map_or(&[][..], |connector| connector.alterable);
     let is_listed = |name: &str| alterable.iter().any(|free| name == *free || free.ends_with('.') && name.starts_with(free));
@@ -312,7 +312,7 @@ pub fn fixed_option<'a>(spec: &'a ConnectorSpec, new: &'a BTreeMap<String, Strin
     common::changed(&spec.options, new).find(|name| !is_free(name))
 }
 
-/// The files that a source or sink reaches.
+/// The location of a source's or sink's files.
 pub(crate) fn place(spec: &ConnectorSpec) -> Result<Option<Place>> {
     find(spec).and_then(|connector| connector.place).map(|place| place(spec)).transpose()
 }

@@ -19,25 +19,25 @@ const DEFAULT_BASE: &str = "https://api.openai.com/v1";
 const DEFAULT_BATCH: u64 = 64;
 /// OpenAI's limit.
 const MAX_BATCH: u64 = 2048;
-/// Of a response, for each text: the longest vector with a line for every element.
+/// The response size limit per text: the longest vector with one line per element.
 const BYTES_PER_TEXT: usize = 48 * vector::MAX_DIMENSIONS;
 
-/// What an endpoint has said to some texts.
+/// The result of an embedding request.
 #[derive(Debug)]
 pub enum Answer {
-    /// One for each, in their order.
+    /// One vector per text, in order.
     Vectors(Vec<Vec<f32>>),
-    /// It will never take this request.
+    /// The request was rejected permanently.
     Rejected(Error),
-    /// It asks for a pause of at least so long.
+    /// Retry after at least this long.
     Later(Duration, Error),
 }
 
-/// A model at an address.
+/// An embedding model and the URL that serves it.
 pub struct Endpoint {
     url: Url,
     headers: HeaderMap,
-    /// Of a request, without the texts.
+    /// The request body without the texts.
     body: Value,
     dimensions: Option<usize>,
     interval: Duration,
@@ -80,7 +80,7 @@ fn headers(options: &mut Options<'_>) -> Result<HeaderMap> {
 }
 
 impl Endpoint {
-    /// Checks the options, and connects to nothing. `revealed` has the values of the secrets that `declared` names.
+    /// Validates the options without connecting. `revealed` is `declared` with its secrets decrypted.
     pub fn open(declared: &ConnectorSpec, revealed: &ConnectorSpec) -> Result<Self> {
         let redactor = Redactor::new(declared, revealed);
         redactor.result(Self::parse(revealed, redactor.clone()))
@@ -109,12 +109,12 @@ impl Endpoint {
         Ok(Endpoint { url, headers, body, dimensions, interval, timeout, redactor })
     }
 
-    /// Texts of one request, by options that [`Endpoint::open`] has accepted.
+    /// Texts per request, given options that [`Endpoint::open`] has accepted.
     pub fn batch_size(spec: &ConnectorSpec) -> usize {
         Options::new(&spec.options).number("batch_size", 1, DEFAULT_BATCH).unwrap_or(DEFAULT_BATCH) as usize
     }
 
-    /// The least time between two requests.
+    /// The minimum interval between requests.
     pub fn interval(&self) -> Duration {
         self.interval
     }
@@ -129,7 +129,7 @@ impl Endpoint {
         self.failure(ErrorKind::Unavailable, SqlState("08001"), why)
     }
 
-    /// Sends one request. An error is no fault of the texts.
+    /// Sends one request. `Err` means a failure unrelated to the texts.
     pub async fn embed(&self, texts: &[&str]) -> Result<Answer> {
         let mut body = self.body.clone();
         body["input"] = json!(texts);
@@ -147,7 +147,7 @@ impl Endpoint {
             return self.vectors(&bytes, texts.len()).map(Answer::Vectors);
         }
         let explained = serde_json::from_slice::<Value>(&bytes).ok().and_then(|body| Some(body["error"]["message"].as_str()?.to_owned()));
-        // Redacted before it is cut, which could leave a part of a secret.
+        // Redact before truncating, which could leave part of a secret.
         let said = self.redactor.text(&explained.unwrap_or_else(|| String::from_utf8_lossy(&bytes).into_owned()));
         let why = format!("answers {}: {}", response.status(), shown(said.trim().as_bytes()));
         match (

@@ -12,10 +12,10 @@ use eddyline_types::{Error, Result, SqlState};
 
 type Parse<T> = Option<fn(&mut Options<'_>) -> Result<T>>;
 
-/// One entry of the registry. A use without a function is refused.
+/// A registry entry. A use without a function is unsupported.
 pub(crate) struct Encoding {
     names: &'static [&'static str],
-    /// What registries call its schemas; `None` if it needs none.
+    /// The schema type in a schema registry; `None` if the encoding needs no schema.
     pub(crate) schema_kind: Option<&'static str>,
     pub(crate) read_messages: Parse<MessageEncoding>,
     pub(crate) read_files: Parse<FileEncoding>,
@@ -74,7 +74,7 @@ static ENCODINGS: [Encoding; 6] = [
     },
 ];
 
-/// The entry of an encoding and what its options say for one use. `verb` is `read` or `write`.
+/// Looks up the encoding and parses its options for one use. `verb` is `read` or `write`.
 pub(crate) fn parse<T>(
     spec: &ConnectorSpec,
     options: &mut Options<'_>,
@@ -93,7 +93,7 @@ pub(crate) fn parse<T>(
     Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, message).with_hint(format!("Use ENCODE {}.", known.join(", "))))
 }
 
-/// Refuses the options after ENCODE that nobody asked for.
+/// Rejects unknown ENCODE options.
 pub(crate) fn finish(spec: &ConnectorSpec, options: Options<'_>) -> Result<()> {
     options.finish(&format!("ENCODE {}", spec.encode.to_uppercase()))
 }

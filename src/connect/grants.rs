@@ -1,6 +1,6 @@
-//! What a connector's owner may use of secrets and connections.
+//! Privilege checks for the secrets and connections that a connector uses.
 //!
-//! USAGE on a connection lends its credentials and files, but only for its own address.
+//! USAGE on a connection grants its credentials and files, but only for the connection's own address.
 
 use crate::access::refused;
 use eddyline_protocol::catalog::{Connection, secret_name};
@@ -24,7 +24,8 @@ fn routing(name: &str) -> Routing {
     options::find(name).map_or(Routing::None, |option| option.routing)
 }
 
-/// An option by which `new` would send credentials elsewhere than `old`, or with less protection. Options without an address fit any.
+/// An option with which `new` would send credentials to another address than `old`, or less securely.
+/// Options without an address match any address.
 fn rerouted<'a>(old: &'a Values, new: &'a Values) -> Option<&'a str> {
     let has_address = old.keys().any(|name| routing(name) == Routing::Address);
     let changed = old.keys().chain(new.keys()).filter(|name| old.get(*name) != new.get(*name));
@@ -41,7 +42,7 @@ fn stays(credential: &str, connection: &str, option: &str) -> Error {
 }
 
 impl<'a> Owner<'a> {
-    /// With its privileges in a catalog. An owner that is no role was a superuser while authentication was off.
+    /// An owner that is not a role in the catalog was a superuser while authentication was off.
     pub fn new(catalog: &'a Catalog, name: &'a str) -> Self {
         Owner { catalog, name: if catalog.roles.contains_key(name) { name } else { ROOT } }
     }
@@ -55,7 +56,7 @@ impl<'a> Owner<'a> {
         self.catalog.may(self.name, Right::Usage, object)
     }
 
-    /// The connections that it may use, and that give an option the value which it has in `spec`.
+    /// The usable connections that set an option to its value in `spec`.
     fn lenders<'s>(&'s self, spec: &'s ConnectorSpec, option: &'s str) -> impl Iterator<Item = (&'s String, &'s Connection)> {
         let given = spec.options.get(option).filter(|_| !spec.encode_options.contains_key(option));
         self.catalog.connections.iter().filter(move |(name, connection)| {
@@ -63,7 +64,7 @@ impl<'a> Owner<'a> {
         })
     }
 
-    /// Whether a superuser's connection lends it the file that an option names.
+    /// Whether a superuser's connection grants access to the file that an option names.
     pub(crate) fn borrows_file(&self, spec: &ConnectorSpec, option: &str) -> bool {
         let mut lenders = self.lenders(spec, option);
         lenders.any(|(_, connection)| {
@@ -105,7 +106,7 @@ impl<'a> Owner<'a> {
             let home = match connection.filter(|connection| connection.options.get(credential) == Some(value)) {
                 Some(_) if self.catalog.owns(self.name, &object) => None,
                 Some(connection) => Some(&connection.options),
-                // The connection was dropped: its credentials stay where they are.
+                // The connection was dropped: its credentials remain bound to the previous address.
                 None => before,
             };
             if let Some(option) = home.and_then(|home| rerouted(home, &spec.options)) {

@@ -1,6 +1,6 @@
-//! Webhooks out: changes as signed POST requests, at least once, with ids by which a receiver tells those that come again.
+//! The HTTP sink: sends changes as signed POST requests, at least once, with IDs for deduplication.
 //!
-//! Ids, time and signature are those of Standard Webhooks: `webhook-id`, `webhook-timestamp`, and `webhook-signature` with the HMAC-SHA256 of all three and the body.
+//! Follows Standard Webhooks: `webhook-id`, `webhook-timestamp`, and `webhook-signature`, an HMAC-SHA256 of ID, timestamp and body.
 
 use crate::options::{Options, invalid};
 use crate::sink::{Batching, Changes, SinkOpening, SinkWriter, Written, planner_options};
@@ -19,7 +19,7 @@ use std::time::Duration;
 /// How long a receiver may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The longest pause that a receiver can ask for.
+/// The cap on `Retry-After`.
 pub(crate) const LONGEST_PAUSE: Duration = Duration::from_secs(3600);
 /// The pause after a sign of overload without `Retry-After`.
 const OVERLOAD_PAUSE: Duration = Duration::from_secs(2);
@@ -31,7 +31,7 @@ pub(crate) struct HttpSinkSpec {
     headers: Vec<(String, String)>,
     /// The keys that requests are signed with.
     secrets: Vec<Vec<u8>>,
-    /// Messages of one request: more than one are an array.
+    /// Messages per request. Above 1, the body is an array.
     together: usize,
     format: Format,
 }
@@ -73,7 +73,7 @@ impl HttpSinkSpec {
     }
 }
 
-/// See the module's documentation.
+/// Sends each batch as one request.
 pub(crate) struct HttpWriter {
     spec: HttpSinkSpec,
     encoder: MessageEncoder,
@@ -83,7 +83,7 @@ pub(crate) struct HttpWriter {
 impl HttpWriter {
     pub(crate) fn open(opening: SinkOpening) -> Result<Self> {
         eddyline_objects::install_tls();
-        // A request that is sent elsewhere would become a GET, and be answered as if it were taken.
+        // A redirected POST would become a GET, whose success would look like a delivery.
         let client = reqwest::Client::builder()
             .timeout(TIMEOUT)
             .redirect(Policy::none())
@@ -119,14 +119,14 @@ impl HttpWriter {
             (410, _) => Ok(Written::Stopped(error)),
             (_, Some(pause)) => Ok(Written::Later(pause.min(LONGEST_PAUSE), error)),
             (429 | 502 | 504, None) => Ok(Written::Later(OVERLOAD_PAUSE, error)),
-            // These are about the body. Other errors, such as 401 and 404, would befall every row.
+            // These statuses concern the body. Others, such as 401 and 404, would affect every row.
             (400 | 409 | 413 | 422, None) => Ok(Written::RejectedBatch(Error::user(SqlState::DATA_EXCEPTION, error.message()))),
             (_, None) => Err(error),
         }
     }
 }
 
-/// Seconds, or a date.
+/// Parses `Retry-After`: seconds or an HTTP date.
 pub(crate) fn retry_after(value: &str, now_ms: u64) -> Option<Duration> {
     let until = || chrono::DateTime::parse_from_rfc2822(value).ok().map(|date| date.timestamp_millis().max(0) as u64);
     value.trim().parse().ok().map(Duration::from_secs).or_else(|| Some(Duration::from_millis(until()?.saturating_sub(now_ms))))
@@ -149,7 +149,7 @@ impl SinkWriter for HttpWriter {
             bodies.extend(message.value.map(<[u8]>::to_vec));
             Ok(())
         })?;
-        // The same change has the same id whenever it comes; several may be put together otherwise after a restart, and are then another request.
+        // A single change always has the same ID. A batch may be regrouped after a restart, and then gets a new ID.
         let body = match bodies.as_slice() {
             [] => return Ok(Written::All),
             [one] if self.spec.together == 1 => one.clone(),

@@ -1,4 +1,4 @@
-//! Options that are accepted, because a release accepted them, but have no effect where they stand. Each raises a warning.
+//! Options that are accepted for backward compatibility but have no effect in their context. Each raises a warning.
 
 use crate::encodings::json_options;
 use crate::options::Options;
@@ -23,7 +23,7 @@ impl<'a> Ignored<'a> {
         eddyline_types::value_parse::parse_bool(self.get(name)?).ok()
     }
 
-    /// Notes those of the options that are given, if the condition holds. A name that ends with a dot stands for all that start with it.
+    /// If the condition holds, records those of `names` that are set. A name with a trailing dot is a prefix.
     fn when(&mut self, condition: bool, names: &[&str], reason: &'static str) {
         let is_named = |given: &&str| names.iter().any(|name| given == name || name.ends_with('.') && given.starts_with(name));
         let given = self.spec.options.keys().chain(self.spec.encode_options.keys()).map(String::as_str);

@@ -1,11 +1,11 @@
 //! Connectors: sources and sinks.
 //!
-//! A source is opened by [`open`] with the offsets of the last committed epoch and gives batches with the offsets after them:
-//! who stores both in one epoch reads each row exactly once.
+//! [`open`] starts a source at the offsets of the last committed epoch. Each batch carries the offsets after its rows. Committing both
+//! in one epoch gives exactly-once ingestion.
 //!
-//! Reading order: this file (the contract of sources), `sink` (that of sinks), `connectors` and `encodings` (the registries), `options`
-//! (reading `WITH`), [`access`] (what paths may name), `grants` (whose secrets and connections may be used), then any connector: [`datagen`], [`nexmark`], [`preload`], `file`, [`kafka`], `http`,
-//! `webhook`, `database`, `redis`. `embeddings` asks a model.
+//! Reading order: this file (the source contract), `sink` (the sink contract), `connectors` and `encodings` (the registries), `options`
+//! (`WITH` parsing), [`access`] (file access), `grants` (privileges on secrets and connections), then any connector: [`datagen`],
+//! [`nexmark`], [`preload`], `file`, [`kafka`], `http`, `webhook`, `database`, `redis`. `embeddings` is the embedding model client.
 
 pub mod access;
 mod common;
@@ -61,22 +61,22 @@ use eddyline_types::{Error, Result};
 use std::collections::BTreeMap;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Where a reader is: by split (a file, a partition, a generator's part), an opaque text.
+/// A reader's position: an opaque string per split (a file, a partition, or a part of a generator).
 pub type Offsets = BTreeMap<String, String>;
 
-/// Whether an entry of [`Offsets`] is a reader's note to itself, not the position of a split.
+/// Whether an entry of [`Offsets`] is a note: private reader state rather than a split's position.
 pub fn is_note(split: &str) -> bool {
     split.starts_with('-')
 }
 
-/// Which part of a source a reader is for.
+/// The parameters for opening one shard's reader.
 #[derive(Clone, Default)]
 pub struct ReaderStart {
-    /// Position of the shard. Splits are shared out by their name, so every split has one reader.
+    /// The shard index. Splits are assigned by name, so every split has one reader.
     pub index: u32,
     /// Number of shards.
     pub count: u32,
-    /// Those of the job's last committed epoch, of all splits.
+    /// The offsets of all splits in the job's last committed epoch.
     pub offsets: Offsets,
     /// For columns that a record has no field for.
     pub defaults: Defaults,
@@ -97,7 +97,7 @@ impl ReaderStart {
 /// Bytes of an undecodable record that an error record keeps.
 const MAX_PAYLOAD_BYTES: usize = 8 << 10;
 
-/// What one read gives.
+/// The result of one read.
 #[derive(Clone, Debug)]
 pub struct SourceBatch {
     /// Decoded rows with exactly the spec's columns; may have 0 rows.
@@ -106,20 +106,20 @@ pub struct SourceBatch {
     pub errors: Vec<ErrorRecord>,
     /// Splits whose offset changed, with the offset after this batch.
     pub offsets: Offsets,
-    /// What each row does, as [`eddyline_protocol::connector::action`] has it. `None`: all are new.
+    /// Each row's [`eddyline_protocol::connector::action`]. `None` means that all are inserts.
     pub weights: Option<Vec<i64>>,
-    /// How far splits reach, as far as it is known: where their offsets will be when nothing waits.
+    /// The known end offsets of the splits.
     pub ends: Offsets,
-    /// Why the reader cannot go on at the moment. A batch is given when this changes.
+    /// Why the reader is stalled. A batch is emitted whenever this changes.
     pub outage: Option<String>,
-    /// For a source with a watermark.
+    /// Per-split progress, for a source with a watermark.
     pub progress: ReadProgress,
-    /// The next batch belongs to the same epoch. The reader has it at hand, and gives it without waiting for anything outside.
+    /// The next batch belongs to the same epoch, and is available without waiting for an external system.
     pub is_open: bool,
 }
 
 impl SourceBatch {
-    /// New rows.
+    /// A batch of inserts.
     pub fn new(rows: RecordBatch, errors: Vec<ErrorRecord>, offsets: Offsets) -> Self {
         SourceBatch {
             rows,
@@ -133,13 +133,13 @@ impl SourceBatch {
         }
     }
 
-    /// With the splits that have more to give at once.
+    /// Marks the splits that have more rows ready.
     fn with_backlog(mut self, splits: impl Iterator<Item = impl ToString>) -> Self {
         self.progress.backlog = splits.map(|split| split.to_string()).collect();
         self
     }
 
-    /// Its progress, with a run for every split whose offset changed. If the reader told of none, the first split gave all rows.
+    /// The progress, with a run for every split whose offset changed. If the reader reported no runs, all rows belong to the first split.
     pub fn complete_progress(&mut self) -> &ReadProgress {
         let mut rows = if self.progress.runs.is_empty() { self.rows.num_rows() } else { 0 };
         let splits = self.offsets.keys().filter(|split| !is_note(split));
@@ -151,17 +151,17 @@ impl SourceBatch {
 /// One shard's reader of a source.
 ///
 /// # Contract
-/// `next` waits until there is something (honouring rate limits and polling for new files by itself) and is cancel-safe: a dropped call loses no row.
-/// Transient trouble (a store that is away) is retried inside with back-off; an error ends the reader and fails the job's domain.
-/// The rows of a batch are those between the previous and the new offsets, always the same ones for the same offsets.
-/// If the source has a watermark, a reader that is caught up gives an empty batch from time to time: only that lets its splits become idle.
+/// `next` waits for data, honouring rate limits and polling for new files. It is cancel-safe: a dropped call loses no row.
+/// Transient failures are retried internally with backoff; an error ends the reader and fails the job's domain.
+/// A batch holds the rows between the previous and the new offsets, deterministically.
+/// If the source has a watermark, a caught-up reader periodically emits an empty batch: only that lets its splits become idle.
 #[async_trait]
 pub trait SourceReader: Send {
     /// The next batch of at most about `max_rows` rows; `Ok(None)`: the source is bounded and finished.
     async fn next(&mut self, max_rows: usize) -> Result<Option<SourceBatch>>;
 }
 
-/// An error as one text, for places that have no room for a hint.
+/// An error's message and hint as one string.
 pub fn with_hint(error: &Error) -> String {
     error.hint().map_or_else(|| error.to_string(), |hint| format!("{error}. {hint}"))
 }
@@ -181,7 +181,7 @@ fn decode_error(kind: &str, error: &Error, column: Option<String>, file: &str, l
     error_at(&position, kind, error, column, payload)
 }
 
-/// An error record about what is read at a position.
+/// An error record for a source position.
 fn error_at(position: &serde_json::Value, kind: &str, error: &Error, column: Option<String>, payload: Option<&[u8]>) -> ErrorRecord {
     ErrorRecord {
         kind: kind.to_owned(),

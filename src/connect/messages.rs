@@ -66,7 +66,7 @@ impl SchemaOrigin {
     }
 }
 
-/// A schema file, with the files that it imports. `allow` is asked before each is read.
+/// Reads a schema file and its imports. `allow` authorizes each file first.
 pub(crate) fn read_schema(kind: &str, location: &str, allow: &dyn Fn(&Path) -> Result<()>) -> Result<SchemaSource> {
     let path = Path::new(location.strip_prefix("file://").unwrap_or(location));
     let mut room = MAX_WHOLE_BYTES;
@@ -79,7 +79,7 @@ pub(crate) fn read_schema(kind: &str, location: &str, allow: &dyn Fn(&Path) -> R
         Ok::<_, Error>(bytes)
     };
     let mut source = SchemaSource::new(kind, read(path)?);
-    // Errors quote the text: only a file that is called a schema is parsed as text.
+    // Errors quote the content, so only files with a schema extension are parsed as text.
     let is_named = |path: &Path, extension: &str| path.extension().is_some_and(|own| own == extension);
     let is_descriptor = kind == "PROTOBUF" && eddyline_formats::protobuf::is_descriptor(&source.bytes);
     if !is_descriptor && !is_named(path, if kind == "AVRO" { "avsc" } else { "proto" }) {
@@ -100,11 +100,11 @@ pub(crate) fn read_schema(kind: &str, location: &str, allow: &dyn Fn(&Path) -> R
     Ok(source)
 }
 
-/// What an error record has of a message or of a record of a file.
+/// The raw message or file record kept in an error record.
 pub struct Undecoded {
-    /// Where it was, as JSON.
+    /// The source position, as JSON.
     pub position: Option<String>,
-    /// Its bytes, the first ones at least.
+    /// The bytes, possibly truncated.
     pub payload: Vec<u8>,
 }
 
@@ -118,7 +118,7 @@ impl Undecoded {
     }
 }
 
-/// Error records that are rows of these columns now, and why the others are none.
+/// Decodes error records with the current columns. Returns the decoded rows and the remaining errors.
 pub(crate) async fn replay(spec: &ConnectorSpec, defaults: &Defaults, records: &[Undecoded]) -> Result<(RecordBatch, Vec<Error>)> {
     let format = MessageFormat::parse(spec, spec.columns.len())?;
     let (mut decoder, mut refused) = (format.decoder(Columns::of_source(spec, defaults, &[]))?, Vec::new());

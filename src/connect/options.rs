@@ -1,4 +1,4 @@
-//! Reading the options of `WITH (...)` and `ENCODE x (...)`: each is asked for once, what nobody asked for is an error.
+//! Parses the options of `WITH (...)` and `ENCODE x (...)`. An option that is never read is rejected as unknown.
 
 use eddyline_protocol::connector::options::{find, redacted};
 use eddyline_types::{Error, Result, SqlState};
@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 use std::time::Duration;
 
-/// Options of one clause, and which of them were known.
+/// The options of one clause, and which of them have been read.
 pub(crate) struct Options<'a> {
     values: &'a BTreeMap<String, String>,
     known: BTreeSet<String>,
@@ -32,14 +32,13 @@ impl<'a> Options<'a> {
         self.values.get(name).map(String::as_str)
     }
 
-    /// An option that has to be there.
     pub(crate) fn required(&mut self, name: &str, wanted: &str) -> Result<&'a str> {
         self.text(name).ok_or_else(|| {
             Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("option \"{name}\" is missing")).with_hint(format!("Give {wanted}."))
         })
     }
 
-    /// A value that parses, or nothing.
+    /// Parses an option, if it is set.
     pub(crate) fn parse<T: FromStr>(&mut self, name: &str, wanted: &str) -> Result<Option<T>> {
         match self.text(name) {
             None => Ok(None),
@@ -64,7 +63,7 @@ impl<'a> Options<'a> {
         }
     }
 
-    /// One of some words, or nothing.
+    /// One of `choices`, if the option is set.
     pub(crate) fn choice<T: Copy>(&mut self, name: &str, choices: &[(&str, T)]) -> Result<Option<T>> {
         let Some(text) = self.text(name) else { return Ok(None) };
         let found = choices.iter().find(|(word, _)| word.eq_ignore_ascii_case(text)).map(|(_, value)| Some(*value));
@@ -91,12 +90,12 @@ impl<'a> Options<'a> {
         }
     }
 
-    /// The options that nobody asked for.
+    /// The options that were never read.
     pub(crate) fn unknown(&self) -> impl Iterator<Item = &'a str> {
         self.values.keys().map(String::as_str).filter(|name| !self.known.contains(*name))
     }
 
-    /// Refuses options that nobody asked for.
+    /// Rejects unknown options.
     pub(crate) fn finish(self, of: &str) -> Result<()> {
         let first = self.unknown().next();
         match first {
@@ -110,7 +109,7 @@ impl<'a> Options<'a> {
     }
 }
 
-/// Parses number and unit pairs; months count 30 days and years 365, which is close enough for "how old".
+/// Parses pairs of number and unit. A month counts as 30 days and a year as 365.
 pub(crate) fn duration(text: &str) -> Option<Duration> {
     let mut total = Duration::ZERO;
     let mut rest = text.trim();

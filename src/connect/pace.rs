@@ -1,14 +1,13 @@
-//! Rows per second by the clock: how many rows are due, and when the next ones are.
+//! Rate limiting in rows per second.
 
 use eddyline_env::clock::{self, Instant};
 use std::time::Duration;
 
-/// Rows that were due longer ago are not caught up with: a source that was held back goes on at its rate.
+/// Unused budget expires after this long, so a stalled source resumes at its normal rate.
 const MOST_BEHIND_SECONDS: f64 = 1.0;
-/// At high rates rows are given in groups this far apart.
+/// At high rates, rows are released in groups at this interval.
 const GROUP_SECONDS: f64 = 0.01;
 
-/// Paces a generator.
 pub(crate) struct Pace {
     start: Instant,
     meter: Meter,
@@ -16,18 +15,18 @@ pub(crate) struct Pace {
 
 /// The arithmetic, without a clock.
 struct Meter {
-    /// `None`: as fast as it is asked.
+    /// `None` means unlimited.
     per_second: Option<f64>,
     given: u64,
 }
 
 impl Pace {
-    /// Starts now; at once one group is due.
+    /// The first group is available immediately.
     pub(crate) fn new(per_second: Option<f64>) -> Self {
         Pace { start: clock::now(), meter: Meter { per_second, given: 0 } }
     }
 
-    /// Waits until rows are due: how many, at most `max_rows`. They count as given only when [`Pace::give`] is called.
+    /// Waits until rows are allowed and returns how many, at most `max_rows`. Only [`Pace::give`] consumes the budget.
     pub(crate) async fn due(&mut self, max_rows: usize) -> usize {
         loop {
             match self.meter.due(self.start.elapsed(), max_rows) {
@@ -37,14 +36,14 @@ impl Pace {
         }
     }
 
-    /// Rows were given.
+    /// Consumes the budget for `rows` rows.
     pub(crate) fn give(&mut self, rows: usize) {
         self.meter.given += rows as u64;
     }
 }
 
 impl Meter {
-    /// Rows due after so long, or when the next ones are.
+    /// The rows allowed after `elapsed`, or when the next ones are.
     fn due(&mut self, elapsed: Duration, max_rows: usize) -> Result<usize, Duration> {
         let max_rows = max_rows.max(1);
         let Some(rate) = self.per_second else { return Ok(max_rows) };

@@ -1,5 +1,4 @@
-//! Requests that survive a dropped call: each runs as a task of its own on the shared runtime, so a reader whose `next` is dropped loses neither the request
-//! nor its answer.
+//! Cancel-safe requests. Each runs as a task on the shared runtime, so dropping a reader's `next` loses neither request nor result.
 
 use eddyline_env::spawn;
 use eddyline_types::{Error, Result};
@@ -20,7 +19,7 @@ impl<T: Send + 'static> Pending<T> {
         }
     }
 
-    /// The answer of the request that was started. May be dropped and called again.
+    /// Awaits the started request. Cancel-safe.
     pub(crate) async fn wait(&mut self) -> Result<T> {
         let handle = self.0.as_mut().expect("a request is started before it is waited for");
         let answer = handle.await;

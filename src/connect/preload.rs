@@ -1,4 +1,4 @@
-//! The `preload` connector: chunks that this process put into memory before, for benchmarks that must not count the source.
+//! The `preload` connector: serves in-memory chunks, for benchmarks that exclude the cost of the source.
 //!
 //! It is not meant for SQL users: nothing survives the process. Offsets are the number of chunks given.
 
@@ -92,7 +92,7 @@ impl PreloadReader {
 
 #[async_trait]
 impl SourceReader for PreloadReader {
-    /// A chunk is given whole, whatever `max_rows` says: cutting it would be counted to the engine.
+    /// Ignores `max_rows`: the cost of slicing would be attributed to the engine.
     async fn next(&mut self, _max_rows: usize) -> Result<Option<SourceBatch>> {
         let left = |(split, given): &(u64, u64)| ((split + given * self.count) as usize) < self.chunks.len();
         let Some(at) = (0..self.splits.len()).filter(|&i| left(&self.splits[i])).min_by_key(|&i| self.splits[i].1) else { return Ok(None) };

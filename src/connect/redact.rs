@@ -14,7 +14,7 @@ use std::sync::{Mutex, PoisonError};
 /// The secrets of all connectors of this process, for log lines from client libraries.
 static IN_USE: Mutex<Redactor> = Mutex::new(Redactor { values: BTreeSet::new() });
 
-/// A shorter inline credential is not looked for in what other systems say: it would be found in ordinary words. Our own messages have none.
+/// Shorter inline credentials are not redacted from external messages: they would match ordinary words. Our own messages omit them.
 const SHORTEST_ECHO: usize = 6;
 
 /// The forms in which another system may repeat a credential: as given, percent-decoded, or without a scheme such as `Bearer`.
@@ -49,7 +49,7 @@ impl Redactor {
             inline.extend(credentials(name, value).into_iter().flat_map(|range| echoes(&value[range])));
         }
         let mut redactor = Redactor { values: secrets.into_iter().map(|value| (Reverse(value.len()), value)).collect() };
-        // Inline values follow when a connector opens: those of every refused statement would fill the memory.
+        // Inline values are registered only when a connector opens; those of rejected statements would grow without bound.
         redactor.keep_out_of_logs();
         redactor.values.extend(inline.into_iter().map(|value| (Reverse(value.len()), value)));
         redactor

@@ -13,17 +13,17 @@ use std::time::Duration;
 
 /// How long a registry may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// Schemas that one may refer to, directly or not.
+/// The limit on a schema's transitive references.
 const MAX_REFERENCES: usize = 1000;
 
-/// Where a registry is.
+/// A registry's URL and credentials.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct SchemaRegistry {
     url: String,
     user: Option<(String, Option<String>)>,
 }
 
-/// What really happened, without the layers around it.
+/// The message of the innermost error.
 pub(crate) fn root_cause(error: &dyn std::error::Error) -> String {
     let mut cause = error;
     while let Some(source) = cause.source() {
@@ -37,7 +37,7 @@ fn missing(what: impl std::fmt::Display) -> Error {
 }
 
 impl SchemaRegistry {
-    /// Reads `schema.registry` and its kin.
+    /// Parses the `schema.registry` options.
     pub(crate) fn parse(options: &mut Options<'_>) -> Result<Option<Self>> {
         let (user, password) = (options.text("schema.registry.username"), options.text("schema.registry.password"));
         let Some(url) = options.text("schema.registry") else { return Ok(None) };
@@ -89,7 +89,7 @@ impl SchemaRegistry {
         }
     }
 
-    /// The schema of an ID; the inner error says that there is none. `kind` is what the schema is if the registry does not say.
+    /// Fetches a schema by ID; the inner error means that it does not exist. `kind` is the default schema type.
     pub(crate) async fn schema(&self, id: u32, kind: Option<&str>) -> Result<Result<SchemaSource>> {
         match self.request(&["schemas", "ids", &id.to_string()], None).await? {
             Some(found) => self.resolve(&found, kind).await,
@@ -105,7 +105,7 @@ impl SchemaRegistry {
 
     /// Adds a schema to a subject, unless it is there, and returns its ID.
     pub(crate) async fn register(&self, subject: &str, kind: &str, text: &str) -> Result<u32> {
-        // Registries from before other kinds than Avro do not know the field.
+        // Older, Avro-only registries do not know this field.
         let body = if kind == "AVRO" { json!({ "schema": text }) } else { json!({ "schema": text, "schemaType": kind }) };
         self.id_of(&self.request(&["subjects", subject, "versions"], Some(body)).await?.unwrap_or_default())
     }
@@ -114,14 +114,14 @@ impl SchemaRegistry {
         found["id"].as_u64().and_then(|id| u32::try_from(id).ok()).ok_or_else(|| self.unavailable("it answers without the ID of a schema"))
     }
 
-    /// An answer with all that it refers to, depth first.
+    /// Resolves the references of a response, depth first.
     async fn resolve(&self, found: &Value, kind: Option<&str>) -> Result<Result<SchemaSource>> {
         let text = |found: &Value| found["schema"].as_str().map(Vec::from).ok_or_else(|| self.unavailable("it answers without a schema"));
         let references = |found: &Value| found["references"].as_array().into_iter().flatten().rev().cloned().collect::<Vec<_>>();
         let bytes = text(found)?;
         let unnamed = kind.filter(|_| !matches!(bytes.trim_ascii_start().first(), Some(b'{' | b'[' | b'"'))).unwrap_or("AVRO");
         let mut source = SchemaSource::new(found["schemaType"].as_str().unwrap_or(unnamed), bytes);
-        // Those that are being resolved, each with the references that it has left.
+        // The stack of schemas being resolved, each with its remaining references.
         let (mut open, mut seen) = (vec![(None, references(found))], Vec::new());
         let mut total = 0;
         while let Some((own, left)) = open.last_mut().filter(|_| source.kind != "JSON") {

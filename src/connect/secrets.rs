@@ -1,6 +1,6 @@
-//! Secrets: encrypted where they are kept, opened only for who connects.
+//! Secrets are encrypted at rest and decrypted only to connect.
 //!
-//! AES-256-GCM under a key that stands in a file of the data directory, readable by its owner. Stored is a random nonce and what it seals.
+//! AES-256-GCM, with the key in an owner-readable file in the data directory. The stored form is a random nonce and the ciphertext.
 
 use eddyline_protocol::ConnectorSpec;
 use eddyline_protocol::catalog::{Secret, secret_name};
@@ -15,7 +15,7 @@ use std::path::Path;
 
 const KEY_BYTES: usize = 32;
 
-/// Seals and opens secrets.
+/// Encrypts and decrypts secrets.
 pub struct Vault {
     key: LessSafeKey,
     signing: hmac::Key,
@@ -30,7 +30,7 @@ fn random(bytes: &mut [u8]) -> Result<()> {
 }
 
 impl Vault {
-    /// With a key that is forgotten in the end.
+    /// Uses a random key that is not persisted.
     pub fn temporary() -> Result<Self> {
         Self::of_key(&Self::new_key()?)
     }
@@ -41,7 +41,7 @@ impl Vault {
         Ok(key)
     }
 
-    /// With a key that is kept elsewhere.
+    /// Uses the given key.
     pub fn of_key(key: &[u8]) -> Result<Self> {
         let sealing = UnboundKey::new(&AES_256_GCM, key).map_err(|_| Error::corruption("the key of secrets does not have 32 bytes"))?;
         // Each purpose has a key of its own.
@@ -49,12 +49,12 @@ impl Vault {
         Ok(Vault { key: LessSafeKey::new(sealing), signing: hmac::Key::new(hmac::HMAC_SHA256, signing.as_ref()) })
     }
 
-    /// With the key of a file, which is made if it is not there.
+    /// Uses the key in a file, which is created if missing.
     pub fn open(path: &Path) -> Result<Self> {
         Self::of_key(&Self::key_of(path)?)
     }
 
-    /// The key of a file, which is made if it is not there.
+    /// Reads a key file, creating it if missing.
     pub fn key_of(path: &Path) -> Result<Vec<u8>> {
         let io = |e: std::io::Error| Error::user(SqlState::IO_ERROR, format!("the key of secrets, {}: {e}", path.display()));
         match std::fs::read(path) {
@@ -68,7 +68,7 @@ impl Vault {
         }
     }
 
-    /// A value that only who has the key can tell of a text: the same on all nodes of a cluster, and after a restart.
+    /// The HMAC of a text. It is the same on all nodes of a cluster and across restarts.
     pub fn sign(&self, text: &str) -> Vec<u8> {
         hmac::sign(&self.signing, text.as_bytes()).as_ref().to_vec()
     }
@@ -90,7 +90,7 @@ impl Vault {
         String::from_utf8(value.to_vec()).ok()
     }
 
-    /// A connector's options with the values of the secrets that they name. For who connects, and for nobody else.
+    /// A connector's options with their secrets decrypted. Use the result only to connect.
     pub fn reveal(&self, spec: &ConnectorSpec, secrets: &BTreeMap<String, Secret>) -> Result<ConnectorSpec> {
         let mut spec = spec.clone();
         for value in spec.options.values_mut().chain(spec.encode_options.values_mut()) {

@@ -1,8 +1,8 @@
-//! One reader for all that read a source: each message is fetched and decoded once, however many views there are.
+//! Shared source readers: each message is fetched and decoded once, however many views read the source.
 //!
-//! What a reader gives is a function of its offsets, so whoever stands at the same offsets can be given the same batches. They form a chain from the slowest member to
-//! the end; who has taken the last one reads the next, and the others find it. A member that is elsewhere (a new view that begins at the beginning, one that was
-//! held up for long) reads by itself until it stands at a link of the chain, and goes on from there.
+//! A reader's output depends only on its offsets, so members at the same offsets can share batches. The batches form a linked list, the
+//! chain, that starts at the slowest member. The member at the tail reads and appends the next batch. A member at other offsets, such as
+//! a new or lagging view, uses a private reader until it reaches a link of the chain, and joins there.
 
 use crate::{Offsets, SourceBatch, SourceReader};
 use async_trait::async_trait;
@@ -12,26 +12,26 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock, OnceLock, Weak};
 
-/// Bytes of rows that are kept for slower members; who is further behind reads by itself.
+/// Bytes retained for slower members. A member that lags further switches to a private reader.
 const MOST_BYTES: usize = 64 << 20;
-/// What a link costs without its rows.
+/// The overhead of a link, excluding its rows.
 const LINK_BYTES: usize = 1024;
-/// Messages before a link of the chain at which a member that reads by itself aims for it.
+/// The distance in messages within which a private reader picks a link to join at.
 const NEAR: u64 = 200_000;
 
 /// A reader that can stop at given offsets.
 #[async_trait]
 pub(crate) trait Bounded: SourceReader {
-    /// Takes nothing at or behind these offsets from now on, in the splits that they name. All splits must be before them.
+    /// Sets exclusive stop offsets for the named splits. No split may have passed its stop offset.
     fn stop_at(&mut self, bound: &Offsets);
 }
 
 /// Opens readers at offsets.
 pub(crate) type Open = Arc<dyn Fn(&Offsets) -> Result<Box<dyn Bounded>> + Send + Sync>;
 
-/// A batch, and what comes after it.
+/// A node of the chain.
 struct Link {
-    /// `None`: where the chain begins.
+    /// `None` in the first link.
     batch: Option<SourceBatch>,
     /// Offsets of all splits after it.
     offsets: Offsets,
@@ -50,11 +50,11 @@ impl Drop for Link {
     }
 }
 
-/// A member's place in the chain; it is taken away from who is too slow.
+/// A member's position in the chain. It is cleared when the member lags too far.
 type Place = Arc<Mutex<Option<Arc<Link>>>>;
 
 struct Chain {
-    /// Held by who reads on.
+    /// Locked by the member that reads the next batch.
     reader: tokio::sync::Mutex<Option<Box<dyn Bounded>>>,
     last: Mutex<Arc<Link>>,
     places: Mutex<Vec<Weak<Mutex<Option<Arc<Link>>>>>>,
@@ -74,14 +74,13 @@ impl Chain {
         place
     }
 
-    /// Appends a batch behind the last link.
     fn append(&self, batch: SourceBatch) -> Arc<Link> {
         let mut last = self.last.lock();
         let mut offsets = last.offsets.clone();
         offsets.extend(batch.offsets.iter().map(|(split, offset)| (split.clone(), offset.clone())));
         let bytes = last.bytes + batch.rows.get_array_memory_size() + LINK_BYTES;
         let link = Arc::new(Link { batch: Some(batch), offsets, bytes, next: OnceLock::new() });
-        // Only who holds the reader appends, and to the last link: it has no next one.
+        // Only the holder of the reader lock appends, so the last link has no successor.
         let _ = last.next.set(link.clone());
         *last = link.clone();
         drop(last);
@@ -95,13 +94,13 @@ impl Chain {
     }
 }
 
-/// What members share: the same source, read by the same shard of as many.
+/// Identifies a chain: the source's spec, the shard index and the shard count.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Key(String, u32, u32);
 
 static CHAINS: LazyLock<Mutex<BTreeMap<Key, Weak<Chain>>>> = LazyLock::new(Mutex::default);
 
-/// A member.
+/// One consumer (member) of a shared source.
 pub(crate) struct SharedReader {
     key: Key,
     open: Open,
@@ -110,9 +109,9 @@ pub(crate) struct SharedReader {
 }
 
 enum Way {
-    /// In the chain.
+    /// Follows the chain.
     With(Arc<Chain>, Place),
-    /// By itself; aiming for a link, if there is one near.
+    /// Uses its own reader, with the link to join at if one is near.
     Alone(Box<dyn Bounded>, Option<(Arc<Chain>, Arc<Link>)>),
 }
 
@@ -121,7 +120,7 @@ fn positions(offsets: &Offsets) -> impl Iterator<Item = (&String, &String)> {
     offsets.iter().filter(|(split, _)| !crate::is_note(split))
 }
 
-/// Whether all splits are at or before other offsets, and by how much together.
+/// The total distance over all splits; `None` unless every split is at or before `to`.
 fn distance(from: &Offsets, to: &Offsets) -> Option<u64> {
     let mut sum = 0u64;
     for (split, end) in positions(to) {
@@ -139,13 +138,13 @@ impl SharedReader {
         Ok(SharedReader { key, open, offsets, way })
     }
 
-    /// The chain, if it stands here; a new one if there is none.
+    /// Joins the chain if it ends at these offsets, or creates it if there is none.
     fn find(key: &Key, offsets: &Offsets, open: &Open) -> Result<Way> {
         let mut chains = CHAINS.lock();
         chains.retain(|_, chain| chain.strong_count() > 0);
         if let Some(chain) = chains.get(key).and_then(Weak::upgrade) {
             let last = chain.last.lock().clone();
-            // Without offsets nobody knows yet where the source begins.
+            // Without offsets the start position is still unknown.
             if positions(&last.offsets).eq(positions(offsets)) && (last.batch.is_some() || !offsets.is_empty()) {
                 let place = chain.join(last);
                 return Ok(Way::With(chain, place));
@@ -163,7 +162,7 @@ impl SharedReader {
         self.offsets.extend(batch.offsets.iter().map(|(split, offset)| (split.clone(), offset.clone())));
     }
 
-    /// Looks for a link near before a reader that is alone.
+    /// Picks a link shortly ahead of a private reader.
     fn aim(&mut self) {
         let Way::Alone(reader, goal @ None) = &mut self.way else { return };
         let Some(chain) = CHAINS.lock().get(&self.key).and_then(Weak::upgrade) else { return };
@@ -174,7 +173,7 @@ impl SharedReader {
         }
     }
 
-    /// Goes over to the chain at the link that was aimed for.
+    /// Joins the chain once the chosen link is reached.
     fn arrive(&mut self) {
         if let Way::Alone(_, Some((chain, link))) = &self.way
             && positions(&link.offsets).eq(positions(&self.offsets))
@@ -216,7 +215,7 @@ impl SourceReader for SharedReader {
                         continue;
                     }
                     let Some(open) = reader.as_mut() else {
-                        // Whoever read last met an error: each finds out by itself.
+                        // The shared reader failed: each member retries with a private one.
                         CHAINS.lock().remove(&self.key);
                         self.way = Way::Alone((self.open)(&self.offsets)?, None);
                         continue;
@@ -295,7 +294,7 @@ mod tests {
         let mut members: Vec<(SharedReader, Vec<i64>, [u64; 2])> = Vec::new();
         for _ in 0..40_000 {
             if members.len() < 6 && random.random_bool(0.01) {
-                // New ones begin anywhere, as after a restart; a part is dropped and taken up again.
+                // New members start at random offsets, as after a restart; some are dropped and reopened.
                 let at = [random.random_range(0..ALL / 4), random.random_range(0..ALL / 4)];
                 let member = SharedReader::new(&ConnectorSpec::default(), 0, 1, offsets(at), open.clone()).unwrap();
                 members.push((member, Vec::new(), at));

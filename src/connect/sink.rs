@@ -1,7 +1,7 @@
-//! The contract of sinks: who takes the changes of a query to their target.
+//! The contract of sink writers.
 //!
-//! The engine keeps changes in a log and gives them to a [`SinkWriter`] after they were committed, in order, again after any failure: a writer only has to
-//! take them for good, and to know up to which position it did.
+//! The engine logs changes and passes them to a [`SinkWriter`] after they commit, in order, and again after any failure. A writer only
+//! has to deliver them durably and report the position that it has reached.
 
 use arrow::array::{Int16Array, RecordBatch};
 use async_trait::async_trait;
@@ -15,13 +15,13 @@ use std::time::Duration;
 pub struct SinkOpening {
     /// The sink.
     pub relation: ObjectId,
-    /// Names this sink to its target: unlike any other's, of other clusters too.
+    /// The sink's name at its target, unique across clusters.
     pub name: String,
     /// Connector, format and columns.
     pub spec: ConnectorSpec,
-    /// Columns that tell rows apart.
+    /// The key columns.
     pub key: Vec<usize>,
-    /// What is told of changes.
+    /// Which kinds of changes are emitted.
     pub mode: SinkMode,
 }
 
@@ -44,7 +44,7 @@ impl Changes {
         String::from_utf8_lossy(&json).into_owned()
     }
 
-    /// About `rows` changes from one on; the two versions of a row stay together.
+    /// A slice of about `rows` changes. The old and new version of an update stay together.
     pub fn part(&self, from: usize, rows: usize) -> Changes {
         let mut to = from.saturating_add(rows.max(1)).min(self.kinds.len());
         if self.kinds.value(to - 1) == change::BEFORE && to < self.kinds.len() {
@@ -55,16 +55,16 @@ impl Changes {
     }
 }
 
-/// How a writer wants its changes.
+/// A writer's batching requirements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Batching {
-    /// At most so many at once.
+    /// The maximum batch size.
     pub rows: usize,
-    /// Fewer wait so long for more.
+    /// How long a partial batch waits for more changes.
     pub linger: Duration,
-    /// The next batch must end exactly here, however large it is: it repeats one that may be written in part.
+    /// The next batch must end exactly here, whatever its size: it repeats a batch that may be partly written.
     pub exact_end: Option<i64>,
-    /// What is written counts only with [`SinkWriter::commit`], which is called at the ends of checkpoints.
+    /// Writes take effect only at [`SinkWriter::commit`], which is called at checkpoint boundaries.
     pub is_transactional: bool,
 }
 
@@ -74,29 +74,29 @@ impl Default for Batching {
     }
 }
 
-/// What a target said to some changes. Unless it took all, it took none, or it does not mind getting them again.
+/// The result of a write. Unless it is `All`, the target has applied no change or tolerates duplicates.
 #[derive(Debug)]
 pub enum Written {
-    /// It has them for good, with their end if it keeps positions.
+    /// All changes were accepted, with their end position if the target stores one.
     All,
-    /// It will never take these, by their positions in the batch, ascending.
+    /// These rows were rejected permanently, by ascending index in the batch.
     RejectedRows(Vec<(usize, Error)>),
-    /// It will never take one or more of them, and does not say which.
+    /// At least one unidentified row was rejected permanently.
     RejectedBatch(Error),
-    /// It asks for a pause of at least so long.
+    /// Retry after at least this long.
     Later(Duration, Error),
-    /// Nothing is to be sent until the user has acted.
+    /// Delivery must stop until the user intervenes.
     Stopped(Error),
 }
 
-/// Takes the changes of one sink to its target.
+/// Delivers one sink's changes to its target.
 #[async_trait]
 pub trait SinkWriter: Send {
-    /// The position after the last change that the target took for good; `None`: it does not keep it, and may be given changes twice.
-    /// Changes before `first` are known to be delivered, and cannot be given again.
+    /// The position after the last durably delivered change; `None` if the target stores none and may receive duplicates.
+    /// Changes before `first` are known to be delivered and cannot be resent.
     async fn position(&mut self, first: i64) -> Result<Option<i64>>;
 
-    /// How the next batch is to be made.
+    /// The requirements for the next batch.
     fn batching(&self) -> Batching {
         Batching::default()
     }
@@ -105,7 +105,7 @@ pub trait SinkWriter: Send {
     /// one is asked for its position.
     async fn write(&mut self, changes: Changes) -> Result<Written>;
 
-    /// For a sink into a table: how far event time is in some of its columns once the next commit is done. A commit without changes may follow.
+    /// For a sink into a table: the watermarks of some columns as of the next commit, which may have no changes.
     fn set_event_times(&mut self, _times: &[(usize, i64)]) {}
 
     /// For a transactional writer: commits all that was written, which ends at this position. After an error the outcome is unknown.
@@ -113,7 +113,7 @@ pub trait SinkWriter: Send {
         Ok(())
     }
 
-    /// For a transactional writer: gives up what was written since the last commit, and its locks.
+    /// For a transactional writer: discards uncommitted writes and releases their locks.
     async fn rollback(&mut self) {}
 }
 

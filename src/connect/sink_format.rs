@@ -28,7 +28,7 @@ pub(crate) struct SinkFormat {
 /// The key or the value of messages.
 struct MessagePart<'a> {
     subject: String,
-    /// Of a derived schema.
+    /// The name of a derived schema.
     name: &'a str,
     fields: &'a Fields,
     message: Option<&'a str>,

@@ -1,4 +1,4 @@
-//! A source that is refused when it opens. It shows why as its outage, and opens as soon as it is allowed.
+//! Defers opening a source until it is authorized, and reports the denial as an outage meanwhile.
 
 use crate::{Offsets, SourceBatch, SourceReader, with_hint};
 use arrow::array::RecordBatch;
@@ -13,18 +13,18 @@ use std::time::Duration;
 /// The time between two attempts.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// What an attempt gives: the outer error is a refusal, the inner one is that of the reader.
+/// The outer error is an authorization failure; the inner one comes from opening the reader.
 type Attempt = Result<Result<Box<dyn SourceReader>>>;
 
 struct WaitingReader<F> {
     attempt: F,
     schema: SchemaRef,
     reader: Option<Box<dyn SourceReader>>,
-    /// What the last batch said.
+    /// The outage reported in the last batch.
     outage: Option<String>,
 }
 
-/// The reader that `attempt` opens; if that is refused, one that repeats the attempt.
+/// Opens a reader with `attempt`. If that is denied, returns a reader that keeps retrying.
 pub fn open_when_allowed(spec: &ConnectorSpec, mut attempt: impl FnMut() -> Attempt + Send + 'static) -> Result<Box<dyn SourceReader>> {
     match attempt() {
         Ok(opened) => opened,

@@ -1,6 +1,6 @@
-//! Webhooks in: what others POST becomes rows of a table, if its signature is right.
+//! The webhook source: verifies the signature of a POST request and decodes its body into rows.
 //!
-//! The table's connector reads nothing by itself; whoever serves HTTP hands requests over.
+//! The connector has no reader; the HTTP server passes requests to it.
 
 use crate::messages::MessageFormat;
 use crate::options::{Options, invalid};
@@ -15,13 +15,13 @@ use eddyline_types::{Error, Result, SqlState};
 use ring::hmac;
 use std::collections::BTreeSet;
 
-/// Age after which a signed request may have been recorded by somebody else.
+/// The maximum age of a signed request, against replay attacks.
 const OLDEST_SECONDS: u64 = 300;
 
-/// Bytes of the shortest key that is taken for Base64 without its prefix.
+/// The minimum key length for a secret without the `whsec_` prefix to be decoded as Base64.
 const SHORTEST_KEY: usize = 12;
 
-/// How a request proves who sent it.
+/// How requests are authenticated.
 #[derive(Clone, Debug, PartialEq)]
 struct Signature {
     /// In lower case.
@@ -39,7 +39,7 @@ enum Scheme {
     /// HMAC of the body, as hexadecimal digits or Base64.
     Sha256,
     Sha1,
-    /// That of Standard Webhooks, over id, time and body.
+    /// Standard Webhooks: an HMAC of ID, timestamp and body.
     Standard,
 }
 
@@ -100,7 +100,7 @@ impl WebhookSpec {
             .strip_prefix(&wanted.prefix)
             .ok_or_else(|| refused(&format!("header {} does not begin with \"{}\"", wanted.header, wanted.prefix)))?;
         let is_right = match wanted.scheme {
-            // Compared through digests, so that the time taken tells nothing of the secret.
+            // Comparing digests keeps timing from leaking the secret.
             Scheme::Plain => {
                 let key = hmac::Key::new(hmac::HMAC_SHA256, b"compare");
                 hmac::verify(&key, given.as_bytes(), hmac::sign(&key, wanted.secret.as_bytes()).as_ref()).is_ok()
@@ -127,8 +127,8 @@ impl WebhookSpec {
     }
 }
 
-/// The keys that a secret can stand for: the Base64 behind `whsec_`. Without that prefix it is the text itself, and for the standard's
-/// libraries its Base64.
+/// The candidate keys of a secret: the Base64 after `whsec_`. Without that prefix, both the raw text and its Base64 decoding, which
+/// the Standard Webhooks libraries use.
 pub(crate) fn standard_keys(secret: &str) -> Vec<Vec<u8>> {
     match secret.strip_prefix("whsec_").and_then(base64) {
         Some(key) => vec![key],
@@ -136,13 +136,13 @@ pub(crate) fn standard_keys(secret: &str) -> Vec<Vec<u8>> {
     }
 }
 
-/// Whether a table's requests prove their sender by a signature, and so need no login.
+/// Whether a table's requests are authenticated by signature and need no login.
 pub fn is_signed_webhook(spec: &ConnectorSpec) -> bool {
     spec.is_pushed() && spec.options.contains_key("signature.secret")
 }
 
-/// The rows of a request: a JSON object, an array of them, a form, or its bytes as they are. They lack the columns that have a default and
-/// that no object names. An error says what is wrong with the request; nothing of it is to be kept then.
+/// Decodes a request body: a JSON object, an array of objects, a form, or raw bytes. Columns that have a default and appear in no
+/// object are omitted. An error rejects the whole request.
 pub fn webhook_rows<'h>(
     spec: &ConnectorSpec,
     defaults: &Defaults,
@@ -157,7 +157,7 @@ pub fn webhook_rows<'h>(
         columns.append(|row| row.set(0, &Datum::Bytes(body.into()))).map_err(|(error, _)| error)?;
         return columns.finish();
     }
-    // curl calls JSON a form unless it is told otherwise.
+    // curl sends JSON with the form content type by default.
     let is_json = matches!(json::text(body)?.trim_start().as_bytes().first(), Some(b'{' | b'['));
     let is_form = !is_json && header("content-type").is_some_and(|kind| kind.starts_with("application/x-www-form-urlencoded"));
     let form = is_form.then(|| form_as_json(body));

@@ -18,7 +18,7 @@ use std::sync::Arc;
 #[derive(Clone, Debug)]
 pub struct CompiledAggregate {
     lowered: LoweredAggregate,
-    /// What the accumulator takes: the arguments, then what it orders by.
+    /// The accumulator's inputs: the arguments, then the ORDER BY expressions.
     inputs: Vec<Arc<dyn PhysicalExpr>>,
     data_type: DataType,
     columns: Vec<usize>,
@@ -43,7 +43,7 @@ impl CompiledAggregate {
         Ok(CompiledAggregate { lowered, inputs, data_type, columns, schema })
     }
 
-    /// The input columns that it reads, in the order in which `evaluate` wants them.
+    /// The input columns that it reads, in the order that `evaluate` expects.
     pub fn columns(&self) -> &[usize] {
         &self.columns
     }
@@ -86,7 +86,7 @@ impl CompiledAggregate {
     }
 }
 
-/// Whether the call can be compiled: errors in its constants are the statement's.
+/// Checks that the call compiles, so that invalid constants fail the statement.
 pub fn check(bytes: &[u8], input: &Schema) -> Result<()> {
     let call = CompiledAggregate::compile(bytes, input)?;
     call.lowered.aggregate.create_accumulator().map_err(from_datafusion).map(|_| ())

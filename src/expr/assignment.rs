@@ -1,5 +1,5 @@
-//! Values on their way into a column or parameter of another type, as Postgres' assignment casts take them: numbers are rounded, texts are read, and what does
-//! not fit is an error, never NULL.
+//! PostgreSQL's assignment casts, for values stored in a column or bound to a parameter. Numbers are rounded and text is parsed.
+//! A value that does not fit is an error, never NULL.
 
 use crate::errors::from_arrow;
 use crate::operators;
@@ -33,7 +33,7 @@ fn has_numbers(array: &DataType) -> bool {
     matches!(array, DataType::List(element) if element.data_type().is_numeric() || has_numbers(element.data_type()))
 }
 
-/// Whether Postgres casts so by itself: among numbers, among times, anything to text, and constants (`literal`), which may be anything's spelling.
+/// Whether PostgreSQL has an assignment cast: among numbers, among date/time types, from any type to text, or from a `literal`.
 pub fn is_assignable(from: &DataType, to: &DataType, literal: bool) -> bool {
     let time = |t: &DataType| matches!(t, DataType::Date32 | DataType::Timestamp(..));
     let list = |t: &DataType| matches!(t, DataType::List(_) | DataType::FixedSizeList(..) | DataType::LargeList(_));
@@ -53,7 +53,7 @@ pub fn is_assignable(from: &DataType, to: &DataType, literal: bool) -> bool {
         || matches!((from, to), (DataType::Time64(_), DataType::Time64(_)) | (DataType::Interval(_), DataType::Interval(_)))
 }
 
-/// The values in another type. Errors are those of the first value that does not fit.
+/// Casts an array. Fails at the first value that does not fit.
 pub fn assign(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
     let from = array.data_type();
     if from == to {
@@ -104,11 +104,11 @@ pub fn assign(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
             let columns = array.as_struct().columns().iter().zip(fields).map(|(column, field)| assign(column, field.data_type()));
             Ok(Arc::new(arrow::array::StructArray::try_new(fields.clone(), columns.collect::<Result<_>>()?, array.nulls().cloned())?))
         }
-        // Only the label changes. Arrow's cast fails on the infinities.
+        // Only the time zone label changes. Arrow's cast fails on infinities.
         (DataType::Timestamp(TimeUnit::Microsecond, _), DataType::Timestamp(TimeUnit::Microsecond, zone)) => {
             Ok(Arc::new(array.as_primitive::<TimestampMicrosecondType>().clone().with_timezone_opt(zone.clone())))
         }
-        // Doubles give the digits that they are shown with, not those of their binary fraction.
+        // Floats convert by their printed digits, not their exact binary value.
         (DataType::Float32 | DataType::Float64, DataType::Decimal128(..) | DataType::Decimal256(..)) => digits_of_floats(array, to),
         (DataType::Decimal256(..), DataType::Float64) if *from == NUMERIC => {
             let values: Float64Array = array.as_primitive::<Decimal256Type>().unary(to_double);
@@ -141,7 +141,7 @@ pub fn assign(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
             let day = |moment: i64| match moment {
                 i64::MAX => i32::MAX,
                 i64::MIN => i32::MIN,
-                // 64 bits of microseconds are fewer days than 32 bits hold.
+                // The day count of any 64-bit timestamp fits in 32 bits.
                 moment => moment.div_euclid(DAY_MICROS) as i32,
             };
             let days: Date32Array = array.as_primitive::<TimestampMicrosecondType>().unary(day);
@@ -166,7 +166,7 @@ pub fn assign(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
     }
 }
 
-/// Numbers and truth values out of JSON; NULL where it is null is an error, as in Postgres.
+/// Casts JSON to a number or boolean. JSON null is an error, as in PostgreSQL.
 fn from_json(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
     let values = array.as_binary::<i64>();
     let wanted = if *to == DataType::Boolean { Kind::True } else { Kind::Number };
@@ -195,7 +195,7 @@ fn digits_of_floats(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
     parse_column(to, &texts.iter().map(Option::as_deref).collect::<Vec<_>>())
 }
 
-/// A truth value is spelt out by a cast; the wire has one letter for it. An address always gets its prefix length.
+/// The result of a cast to text. Unlike the wire format, it spells out booleans and always includes an address's prefix length.
 fn spelling(texts: &TextColumn<'_>, row: usize) -> String {
     match texts {
         TextColumn::Bool(values) => values.value(row).to_string(),

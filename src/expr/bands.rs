@@ -13,7 +13,7 @@ use eddyline_types::Result;
 
 /// `lower <= upper`, each over the columns of its own side. Both have one type: a number or a time.
 pub struct Comparison {
-    /// 0: `lower` is the left side's.
+    /// The side of `lower`: 0 for left, 1 for right.
     pub lower_side: usize,
     #[allow(missing_docs)]
     pub lower: CompiledExpr,
@@ -38,7 +38,7 @@ fn implied<'e>(condition: &'e Expr, found: &mut Vec<(&'e Expr, &'e Expr)>) {
     }
 }
 
-/// The side that an expression reads alone, and the expression over that side.
+/// If an expression reads only one side: that side, and the expression compiled for it.
 fn of_one_side(expr: &Expr, sides: [&Schema; 2]) -> Result<Option<(usize, CompiledExpr)>> {
     for (side, first) in [(0, 0), (1, sides[0].fields().len())] {
         let place = |column: &Column| (0..sides[side].fields().len()).find(|at| column_name(first + at) == column.name);

@@ -11,13 +11,13 @@ pub struct RelationSource {
     pub relation: ObjectId,
     /// All its columns, hidden ones included.
     pub schema: SchemaRef,
-    /// The moment at which it is read: an epoch or Unix seconds as an integer, or a time; `None`: the present.
+    /// The AS OF point: an epoch or Unix seconds as an integer, or a timestamp. `None` reads the current state.
     pub as_of: Option<Expr>,
     /// `FOR SYSTEM_TIME AS OF PROCTIME()` in a view: rows are looked up, and changes are not followed.
     pub is_lookup: bool,
-    /// SKIP LOCKED: it has no rows that others have locked.
+    /// SKIP LOCKED: omits rows locked by other transactions.
     pub skips_locked: bool,
-    /// `history()` in a view: it has all versions of the rows, and the schema has their period too.
+    /// `history()` in a view: all row versions, with their validity period in the schema.
     pub is_history: bool,
 }
 

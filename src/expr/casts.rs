@@ -1,8 +1,7 @@
-//! Casts as Postgres makes them: rounding, spelling, and errors for what does not fit.
+//! Casts with PostgreSQL's rounding, text formats and range errors.
 //!
-//! A cast that changes values is a function that nobody else knows, for the planner's rules move casts from one side of a comparison to the other although they
-//! narrow, and Arrow's own casts read and print other forms (`2024-01-01T10:00:00`, `inf`, `[1, 2]`). Only a cast that keeps every value apart stays the
-//! planner's, which makes key ranges of it.
+//! A lossy cast is planned as an opaque function, because the optimizer moves even narrowing casts across comparisons, and Arrow's
+//! casts use other text formats (`2024-01-01T10:00:00`, `inf`, `[1, 2]`). Lossless casts stay native, so that key ranges can be derived.
 
 use crate::assignment::{assign, is_assignable};
 use crate::functions::type_name;
@@ -23,12 +22,12 @@ use std::sync::{Arc, LazyLock};
 static CAST: LazyLock<Arc<ScalarUDF>> =
     LazyLock::new(|| Arc::new(ScalarUDF::from(Convert { signature: Signature::any(2, Volatility::Immutable) })));
 
-/// The function behind casts.
+/// The function `eddy_cast`.
 pub fn function() -> Arc<ScalarUDF> {
     CAST.clone()
 }
 
-/// `expr::to`. A constant is cast at once: an error of its spelling is the statement's, as in Postgres.
+/// `expr::to`. A constant is cast immediately, so an invalid literal fails the statement, as in PostgreSQL.
 pub fn cast(expr: Expr, from: &DataType, to: &DataType) -> Result<Expr> {
     if from == to {
         return Ok(expr);
@@ -46,7 +45,7 @@ pub fn cast(expr: Expr, from: &DataType, to: &DataType) -> Result<Expr> {
     Ok(CAST.call(vec![expr, Expr::Literal(ScalarValue::try_from(to)?, None)]))
 }
 
-/// Whether Postgres has such a cast, as far as both types are its own.
+/// Whether PostgreSQL has this cast, where both types are PostgreSQL types.
 fn is_castable(from: &DataType, to: &DataType) -> bool {
     if let (DataType::List(from), DataType::List(to)) = (from, to) {
         return is_castable(from.data_type(), to.data_type());
@@ -75,7 +74,7 @@ fn is_castable(from: &DataType, to: &DataType) -> bool {
     }
 }
 
-/// An exact number in a wider type. Not opaque: what sums it up may look through the cast.
+/// Widens an exact number with a native cast, which aggregates can look through.
 pub fn widen(expr: Expr, from: &DataType, to: &DataType) -> Expr {
     if from == to { expr } else { Expr::Cast(Cast::new(Box::new(expr), to.clone())) }
 }
@@ -89,7 +88,7 @@ pub fn constant(value: &ScalarValue, to: &DataType) -> Result<ScalarValue> {
     ScalarValue::try_from_array(&array, 0)
 }
 
-/// The value and type of a cast that [`cast`] has made a function.
+/// The operand and target type of a function call built by [`cast`].
 pub fn as_cast(expr: &Expr) -> Option<(&Expr, DataType)> {
     match expr {
         Expr::ScalarFunction(f) if f.func.name() == CAST.name() => match f.args.as_slice() {
@@ -100,7 +99,7 @@ pub fn as_cast(expr: &Expr) -> Option<(&Expr, DataType)> {
     }
 }
 
-/// Exact numbers into types that hold them all.
+/// Whether `to` holds every value of the exact numeric type `from`.
 fn keeps_values_apart(from: &DataType, to: &DataType) -> bool {
     let is_exact = |t: &DataType| t.is_integer() || matches!(t, DataType::Decimal128(..));
     *from == DataType::Null
@@ -127,7 +126,7 @@ impl ScalarUDFImpl for Convert {
         let named = |value: &Expr, to: &DataType| format!("CAST({} AS {})", value.schema_name(), crate::pg_types::name(to));
         match args {
             [value, Expr::Literal(sample, _)] => Ok(named(value, &sample.data_type())),
-            // As the front end writes it, before types are settled.
+            // The form that the front end produces before type resolution.
             [value, Expr::Cast(sample)] => Ok(named(value, sample.field.data_type())),
             _ => Ok(self.name().to_owned()),
         }

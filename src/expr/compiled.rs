@@ -1,8 +1,7 @@
 //! Evaluation of encoded expressions over batches.
 //!
-//! The whole batch is evaluated at once. When that fails because of some row's data, the batch is halved until the rows that
-//! fail stand alone: those are NULL in the result and are reported, all others keep their values. A failure that is not about data
-//! (a broken invariant, an unknown function) fails the call.
+//! A batch is evaluated as a whole. On a data error it is bisected until the failing rows are isolated: those become NULL and are
+//! reported. Any other error, such as a broken invariant or an unknown function, fails the call.
 //!
 //! A batch whose intermediate values are too large is evaluated in parts: see [`crate::memory`].
 
@@ -127,7 +126,7 @@ impl CompiledExpr {
         Ok((compiled, positions))
     }
 
-    /// The same with a result of this type: a stored plan's columns keep the types that they were made with, whatever a function gives by now.
+    /// Casts the result to a type. A stored plan keeps its column types even if a function's return type has changed.
     pub fn giving(self, data_type: &DataType) -> Self {
         match self.kind {
             Kind::Physical(_) => CompiledExpr { data_type: data_type.clone(), ..self },
@@ -140,7 +139,7 @@ impl CompiledExpr {
         &self.data_type
     }
 
-    /// The input column that the expression is, if it is nothing more.
+    /// The input column, if the expression is a plain column reference.
     pub fn as_column(&self) -> Option<usize> {
         match &self.kind {
             Kind::Column(i) => Some(*i),

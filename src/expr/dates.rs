@@ -1,4 +1,4 @@
-//! Parts of dates: `extract`, `date_part`, `date_trunc`, and `timezone` (what `AT TIME ZONE` calls), for every time that a column can hold.
+//! `extract`, `date_part`, `date_trunc` and `timezone` (for `AT TIME ZONE`), over the full range of each type.
 
 use crate::assignment::assign;
 use crate::pg_types::{self, TIMESTAMP, timestamptz};
@@ -52,7 +52,7 @@ fn external(error: Error) -> DataFusionError {
     DataFusionError::External(Box::new(error))
 }
 
-/// No time zone is spelt like a unit.
+/// The canonical lower-case name of a unit. Zone names are only lowercased, since none is spelled like a unit.
 pub(crate) fn lower_unit(name: &str) -> String {
     unit(&name.to_lowercase()).to_owned()
 }
@@ -95,7 +95,7 @@ impl Function {
     }
 }
 
-/// Digits after the point of what `extract` gives.
+/// The scale of the result of `extract`.
 fn extracted_scale(field: &str, of: &DataType) -> i8 {
     match field {
         "second" => 6,
@@ -246,7 +246,7 @@ fn part_in(zone: Zone, field: &str, instant: i64) -> Result<Option<i128>, Error>
     }))
 }
 
-/// A part of a moment, in millionths.
+/// A field of a timestamp, in millionths.
 fn part(field: &str, micros: i64) -> Result<i128, Error> {
     let (days, time) = (micros.div_euclid(DAY), micros.rem_euclid(DAY));
     let (year, month, day) = civil_from_days(days);
@@ -291,7 +291,7 @@ fn interval_part(field: &str, value: IntervalMonthDayNano) -> Result<i128, Error
         "decade" => months / 120,
         "century" => months / 1200,
         "millennium" => months / 12_000,
-        // A year has 365.25 days, a month that is left over 30.
+        // A year counts as 365.25 days, and each remaining month as 30.
         "epoch" => {
             let days = i128::from(months / 12) * 1461 * 6 + i128::from(months % 12) * 720 + i128::from(value.days) * 24;
             return Ok(days * 3600 * 1_000_000 + i128::from(micros));
@@ -301,7 +301,7 @@ fn interval_part(field: &str, value: IntervalMonthDayNano) -> Result<i128, Error
     Ok(i128::from(whole) * 1_000_000)
 }
 
-/// The beginning of the unit that a moment is in.
+/// Truncates a timestamp to a unit.
 pub(crate) fn trunc(field: &str, micros: i64) -> Result<i64, Error> {
     if matches!(micros, i64::MIN | i64::MAX) {
         return Ok(micros);

@@ -16,16 +16,16 @@ use datafusion::logical_expr::Expr;
 use eddyline_types::{Error, ObjectId, Result};
 use std::sync::Arc;
 
-/// See the module's documentation.
+/// A read of one relation, followed by lookup joins, filters, a sort and a projection.
 #[derive(Debug)]
 pub struct DirectPlan {
-    /// Where the first rows are.
+    /// The driving relation.
     pub first: DirectRead,
-    /// How they are found.
+    /// Its access path.
     pub access: Access,
-    /// Conditions on those alone.
+    /// Filters on the driving relation alone.
     pub first_filters: Vec<Formula>,
-    /// In order.
+    /// Lookup joins, in execution order.
     pub joins: Vec<KeyJoin>,
     /// Conditions on the joined rows.
     pub filters: Vec<Formula>,
@@ -44,16 +44,16 @@ pub struct DirectPlan {
 /// Some columns of a table or a materialized view.
 #[derive(Debug)]
 pub struct DirectRead {
-    /// It, or one of its indexes.
+    /// The relation, or one of its indexes.
     pub relation: ObjectId,
     /// Positions and types.
     pub columns: Vec<(usize, DataType)>,
 }
 
-/// How the first rows are found.
+/// The access path of the driving relation.
 #[derive(Debug)]
 pub enum Access {
-    /// By values of the first key columns, which cover the distribution. At most one column has several.
+    /// By values of a key prefix that covers the distribution key. At most one column has several values.
     Keys(Vec<KeyValues>),
     /// In key order.
     Range(KeyRangeRead),
@@ -79,29 +79,29 @@ pub enum KeyValues {
     Array(Formula),
 }
 
-/// The rows with given first key columns, between two values of the next one.
+/// A scan with a fixed key prefix and a range on the next key column.
 #[derive(Debug)]
 pub struct KeyRangeRead {
-    /// One value for each.
+    /// One value per prefix column.
     pub prefix: Vec<Formula>,
     /// The lower and the upper bound, each with whether it is included.
     pub bounds: [Option<(Formula, bool)>; 2],
-    /// From the largest key down.
+    /// Scans in descending key order.
     pub is_reversed: bool,
 }
 
-/// A lookup for each row so far.
+/// A lookup join.
 #[derive(Debug)]
 pub struct KeyJoin {
-    /// What is looked up.
+    /// The inner relation.
     pub read: DirectRead,
-    /// Values of its first key columns, which cover the distribution.
+    /// Values of a key prefix that covers the distribution key.
     pub key: Vec<Formula>,
     /// For a LEFT JOIN, the rest of its condition.
     pub outer: Option<Vec<Formula>>,
 }
 
-/// What a formula reads.
+/// An input of an expression.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Operand {
     Column(usize),
@@ -141,7 +141,7 @@ impl Formula {
         Ok(Formula { expr: CompiledExpr::from_logical(&expr, &schema)?, operands, schema: Arc::new(schema) })
     }
 
-    /// Of its values.
+    /// The result type.
     pub fn data_type(&self) -> &DataType {
         self.expr.data_type()
     }

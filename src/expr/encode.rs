@@ -1,4 +1,4 @@
-//! Bytes of scalar expressions in plans, which are replicated and outlive a process.
+//! Serialization of scalar expressions in plans, which are replicated and persisted.
 //!
 //! One version byte, then the protobuf form that `datafusion-proto` gives a logical expression whose columns were renamed to
 //! `c0`, `c1`, ... by position. Functions are written by name and looked up in [`crate::registry`] when they are read.
@@ -57,7 +57,7 @@ pub fn encode_positional(expr: &Expr) -> Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// The expression back, with columns named by position.
+/// Decodes an expression, with columns named by position.
 pub fn decode(bytes: &[u8]) -> Result<Expr> {
     let (version, body) = bytes.split_first().ok_or_else(|| Error::corruption("an encoded expression is empty"))?;
     if *version > VERSION {

@@ -1,6 +1,6 @@
 //! Failures of DataFusion and Arrow as errors with SQLSTATE and Postgres' wording.
 //!
-//! The libraries give text, so this module reads text; what it does not know stays as it is, under a general SQLSTATE.
+//! The libraries report errors as text, so this module matches on messages. Unrecognized ones keep their text and get a generic SQLSTATE.
 
 use crate::pg_types;
 use arrow::error::ArrowError;
@@ -9,7 +9,7 @@ use eddyline_types::{Error, ErrorKind, SqlState};
 use regex::Regex;
 use std::sync::LazyLock;
 
-/// The error that a failed evaluation, plan or execution means for a user.
+/// Converts a DataFusion error.
 pub fn from_datafusion(error: DataFusionError) -> Error {
     match error {
         DataFusionError::ArrowError(e, _) => from_arrow(*e),
@@ -39,7 +39,7 @@ pub fn from_datafusion(error: DataFusionError) -> Error {
     }
 }
 
-/// An error that several consumers share can only be looked at.
+/// Converts a shared error, which is available only by reference.
 fn from_shared(error: &DataFusionError) -> Error {
     match error {
         DataFusionError::ArrowError(e, _) => match e.as_ref() {
@@ -64,7 +64,7 @@ fn from_shared(error: &DataFusionError) -> Error {
     }
 }
 
-/// The error that a failed Arrow kernel means for a user.
+/// Converts an Arrow error.
 pub fn from_arrow(error: ArrowError) -> Error {
     match error {
         ArrowError::DivideByZero => Error::user(SqlState::DIVISION_BY_ZERO, "division by zero"),
@@ -79,13 +79,13 @@ pub fn from_arrow(error: ArrowError) -> Error {
     }
 }
 
-/// Whether an error is about the data of some row (SQLSTATE class 22, and a subquery with too many rows): then other rows may be good.
+/// Whether an error is specific to a row's data: SQLSTATE class 22, or a subquery with too many rows.
 pub fn is_data_error(error: &Error) -> bool {
     let code = error.sqlstate();
     error.kind() == ErrorKind::User && (code.0.starts_with("22") || code == SqlState::CARDINALITY_VIOLATION)
 }
 
-/// Also the errors of values that are parsed or have a size limit, such as a JSON path in a column.
+/// A data error, or a syntax or limit error in a value, such as a JSON path in a column.
 pub fn is_row_error(error: &Error) -> bool {
     is_data_error(error) || matches!(error.sqlstate().0, "42601" | "42704" | "54000" | "54001")
 }

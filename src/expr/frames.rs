@@ -22,7 +22,7 @@ pub fn function() -> Arc<WindowUDF> {
     Arc::new(WindowUDF::from(Framed { signature: Signature::variadic_any(Volatility::Immutable) }))
 }
 
-/// A call of `eddy_frame`. Views store its words and the order of its arguments.
+/// A call of `eddy_frame`. Its keywords and argument order are part of stored plans.
 #[derive(Debug)]
 pub struct FrameCall<'a> {
     /// A NULL of the result type.
@@ -104,7 +104,7 @@ impl SortedPartition<'_> {
         self.groups.iter().enumerate().flat_map(|(group, rows)| rows.clone().map(move |row| (row, group)))
     }
 
-    /// For each row, the first row of its frame, or the first one behind it.
+    /// For each row, the start or the exclusive end of its frame.
     fn bounds(&self, units: &str, kind: &str, values: &ArrayRef, is_end: bool) -> Result<Vec<usize>> {
         let size = self.key.len();
         let start_of = |group: usize| self.groups.get(group).map_or(size, |rows| rows.start);

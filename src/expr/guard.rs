@@ -1,8 +1,7 @@
-//! `x <> 0 AND 10 / x > 1` must not divide by zero.
+//! Short-circuit evaluation: `x <> 0 AND 10 / x > 1` must not divide by zero.
 //!
-//! Expressions are computed for whole columns, so the right side of AND and OR would be computed for rows that the left side has decided already. Where it may
-//! fail there and looks at the same columns it goes into a CASE, whose branches see their own rows only. This is done after the last rule of the planner, which
-//! would take such a CASE apart again.
+//! Vectorized AND and OR evaluate both operands for all rows. A fallible operand that reads the same columns as the other one is
+//! therefore wrapped in a CASE, whose branches see only their own rows. This runs after the optimizer, which would undo the CASE.
 
 use crate::casts::as_cast;
 use crate::operators::Arithmetic;
@@ -20,13 +19,13 @@ pub fn guard_plan(plan: LogicalPlan) -> Result<LogicalPlan> {
     guard_plan_except(plan, |_| false)
 }
 
-/// The same, but for expressions that the caller takes apart and guards itself.
+/// Guards all expressions of a plan except those that the caller splits and guards itself.
 pub fn guard_plan_except(plan: LogicalPlan, is_left: impl Fn(&Expr) -> bool) -> Result<LogicalPlan> {
     let one = |e: Expr| if may_fail(&e) && !is_left(&e) { guard(e) } else { Ok(Transformed::no(e)) };
     Ok(plan.transform_down_with_subqueries(|node| node.map_own(one))?.data)
 }
 
-/// The expression, with what may fail computed only where what stands beside it leaves the answer open.
+/// Rewrites an expression so that fallible terms run only on rows that the other terms leave undecided.
 pub fn guarded(expr: Expr) -> Result<Expr> {
     Ok(guard(expr)?.data)
 }
@@ -84,7 +83,7 @@ const PARTIAL: &str = "ln log log10 sqrt exp power pow div asin acos acosh atanh
     eddy_to_timestamp to_number make_date make_time make_timestamp make_timestamptz timezone jsonb_array_length json_array_length \
     jsonb_set jsonb_insert eddy_jsonb_array_elements eddy_jsonb_array_elements_text eddy_jsonb_object_keys eddy_enum_label";
 
-/// A tree that is as deep as the logarithm of the chain is long.
+/// Combines terms into a tree of logarithmic depth.
 fn balanced(op: Operator, mut chain: Vec<Expr>) -> Option<Expr> {
     if chain.len() < 2 {
         return chain.pop();
@@ -135,7 +134,7 @@ mod tests {
         assert_eq!(answers(quotient().and(x().not_eq(lit(0)))), (vec![Some(false), Some(true), Some(false), None], 0));
         assert_eq!(answers(x().eq(lit(0)).or(quotient())), (vec![Some(true), Some(true), Some(false), None], 0));
         assert_eq!(answers(x().is_null().or(x().eq(lit(0))).or(quotient())), (vec![Some(true), Some(true), Some(false), Some(true)], 0));
-        // Nothing stands beside it.
+        // No other term guards it.
         assert_eq!(answers(quotient()).1, 1);
     }
 

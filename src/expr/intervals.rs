@@ -1,4 +1,4 @@
-//! Intervals compare by how long they are: a day is 24 hours, a month 30 days. `justify_interval` gives equal ones one form.
+//! Intervals compare by duration, with 24-hour days and 30-day months. `justify_interval` normalizes equal intervals to one form.
 
 use crate::operators::time;
 use arrow::array::{Array, ArrayRef, AsArray, Decimal128Array};
@@ -25,7 +25,7 @@ pub fn all() -> Vec<Arc<ScalarUDF>> {
     vec![FUNCTION.clone(), JUSTIFY.clone()]
 }
 
-/// An interval in the form that all of its length share: what is grouped and sorted.
+/// Normalizes an interval for grouping and sorting.
 pub fn justified(expr: Expr) -> Expr {
     JUSTIFY.call(vec![expr])
 }

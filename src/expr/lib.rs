@@ -1,9 +1,10 @@
-//! SQL scalar expressions: DataFusion's functions and ours, encoded in plans, compiled over chunks, evaluated so that a poison row harms only itself.
+//! SQL expressions: the function library, serialization in plans, and vectorized evaluation that isolates failing rows.
 //!
-//! Reading order: [`bound`] (what the SQL front end hands to the serving engine), [`encode`] (bytes in plans), [`compiled`]
-//! (evaluation over batches), [`registry`] (which functions exist), [`operators`], [`casts`], [`rounding`],
-//! [`dates`], [`intervals`], [`patterns`], [`functions`] and [`extremes`] (those that are ours), [`statistics`] (variance of exact numbers), [`time_windows`] (TUMBLE and HOP), [`ordered_sets`] and [`vector_totals`] (more aggregates that are ours), [`windows`], [`running`] and [`aggregates`] (calls over a partition or group), [`guard`] (what may fail is computed last),
-//! [`assignment`] (values into columns of other types), [`pg_types`] (Arrow types by their Postgres names), [`errors`] (failures by SQLSTATE), [`walk`] (through expressions and plans).
+//! Reading order: [`bound`] (bound queries), [`encode`] (serialization), [`compiled`] (evaluation), [`registry`] (function lookup).
+//! Scalar functions are in [`operators`], [`casts`], [`assignment`], [`rounding`], [`dates`], [`intervals`], `like_escape`,
+//! [`time_windows`] and [`functions`]. Aggregates are in [`extremes`], [`statistics`], [`ordered_sets`] and [`vector_totals`].
+//! [`windows`], [`running`] and [`aggregates`] evaluate calls over a partition or group. [`guard`] short-circuits AND and OR,
+//! [`pg_types`] names types, [`errors`] assigns SQLSTATEs, and [`walk`] traverses expressions and plans.
 //! [`ordering`] has the sort keys of nested types, [`frames`] the window frames that DataFusion lacks, and [`rules`] the optimizer rules that may run.
 //! [`memory`] bounds what one batch allocates, and [`unnest`] gives the rows of set-returning functions in parts.
 //! This crate does no I/O and parses no SQL.

@@ -17,7 +17,7 @@ static METER: OnceLock<fn() -> i64> = OnceLock::new();
 static PROCESS_LIMIT: AtomicUsize = AtomicUsize::new(usize::MAX);
 
 thread_local! {
-    /// The reading of the meter that the current evaluation must not pass.
+    /// The meter value that the current evaluation must not exceed.
     static CEILING: Cell<Option<i64>> = const { Cell::new(None) };
 }
 
@@ -48,12 +48,12 @@ pub fn batch_bytes() -> usize {
     (limit() / 64).min(16 << 20)
 }
 
-/// What one row may allocate.
+/// The allowance for one row.
 pub fn row_allowance() -> usize {
     (limit() / 4).max(64 << 20)
 }
 
-/// What so many rows may allocate where they cannot be split.
+/// The allowance for rows that cannot be split.
 pub fn allowance(rows: usize) -> usize {
     if rows > 1 { row_allowance() / 4 } else { row_allowance() }
 }
@@ -199,7 +199,7 @@ pub fn repeated_constant_bytes(expr: &dyn PhysicalExpr) -> usize {
     repeated.map(|child| repeated_constant_bytes(child.as_ref())).max().unwrap_or(0)
 }
 
-/// Bytes that a copy of some rows of an array takes. Unlike Arrow's figures, this leaves out the list elements of other rows.
+/// The size of a copy of some rows. Unlike Arrow's memory size, it excludes the list elements of other rows.
 pub fn value_bytes(array: &dyn Array, rows: Range<usize>) -> usize {
     fn span<O: OffsetSizeTrait>(offsets: &[O], rows: &Range<usize>) -> Range<usize> {
         offsets[rows.start].as_usize()..offsets[rows.end].as_usize()

@@ -1,4 +1,4 @@
-//! `mode()` and `percentile_disc(fraction)`, WITHIN GROUP (ORDER BY ...): values of a group by their place in its order.
+//! Ordered-set aggregates: `mode()` and `percentile_disc(fraction)` WITHIN GROUP (ORDER BY ...).
 
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, UInt32Array, new_empty_array};
 use arrow::compute::{SortOptions, concat, filter, is_not_null, sort_to_indices, take};
@@ -33,11 +33,11 @@ struct OrderedSet {
 
 #[derive(Clone, Copy, Debug)]
 enum Pick {
-    /// The value that is there most often, the first of those.
+    /// The most frequent value; the first one on ties.
     Mode,
-    /// The first value with at least this share of all at or before it; `None`: NULL.
+    /// The first value whose cumulative fraction is at least this; `None` gives NULL.
     Fraction(Option<f64>),
-    /// Between the two doubles around this share.
+    /// Interpolates between the two values around this fraction.
     Interpolated(f64),
 }
 
@@ -99,7 +99,7 @@ struct Values {
     of: DataType,
     options: SortOptions,
     pick: Pick,
-    /// None of them is NULL.
+    /// The non-NULL input values.
     parts: Vec<ArrayRef>,
 }
 
@@ -164,7 +164,7 @@ impl Accumulator for Values {
     }
 }
 
-/// DataFusion's functions that want their input sorted and can do without: two of them with different orders would be refused.
+/// DataFusion aggregates with their input order requirement relaxed. Otherwise two calls with different orders would be rejected.
 pub fn relaxed() -> Vec<Arc<AggregateUDF>> {
     let relax = |inner, sensitivity| Arc::new(AggregateUDF::from(Relaxed { inner, sensitivity }));
     vec![

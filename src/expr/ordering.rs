@@ -57,7 +57,7 @@ pub(crate) fn sort_keys(values: &ArrayRef) -> Result<BinaryArray> {
     Ok(BinaryArray::try_new(offsets, bytes, values.logical_nulls())?)
 }
 
-/// The sort key, the value, and the length of the key: `min` and `max` of these bytes lead back to a value.
+/// Concatenates the sort key, the value and the key's length, so that the value can be recovered from a `min` or `max`.
 pub(crate) fn pack(values: &ArrayRef) -> Result<ArrayRef> {
     packed(&sort_keys(values)?, values)
 }

@@ -1,4 +1,4 @@
-//! `LIKE ... ESCAPE`: the pattern with a backslash where the escape character stood.
+//! `LIKE ... ESCAPE`: rewrites a pattern to use backslash as its escape character.
 
 use arrow::array::{Array, ArrayRef, AsArray, StringArray};
 use arrow::datatypes::DataType;

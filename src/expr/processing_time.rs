@@ -1,4 +1,4 @@
-//! `proctime()`: the time at which a row is processed. Within a process it never goes back.
+//! `proctime()`: a row's processing time, monotonic within a process.
 
 use crate::pg_types::timestamptz;
 use arrow::datatypes::DataType;

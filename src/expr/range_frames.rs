@@ -1,4 +1,4 @@
-//! How far a RANGE frame with two bounds reaches, so that a view recomputes only the rows near a change.
+//! The extent of a bounded RANGE frame, so that a view recomputes only the rows near a change.
 //!
 //! Keys and distances are doubles, rounded outwards: looking at too many rows changes no result.
 
@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 const DAY_MICROS: f64 = 86_400e6;
 
-/// See the module's documentation.
+/// The sort key and offsets of a bounded RANGE frame.
 #[derive(Clone, Debug)]
 pub(crate) struct RangeFrame {
     key: Arc<dyn PhysicalExpr>,
@@ -39,7 +39,7 @@ fn distance(bound: &WindowFrameBound) -> Option<f64> {
     }
 }
 
-/// `None`: they have no distance.
+/// `None` if the type has no numeric distance.
 fn doubles(expr: &Arc<dyn PhysicalExpr>, rows: &RecordBatch) -> Result<Option<(Float64Array, DataType)>> {
     let values: ArrayRef = expr.evaluate(rows).and_then(|values| values.into_array(rows.num_rows())).map_err(from_datafusion)?;
     let numbers = match values.data_type() {
@@ -78,7 +78,7 @@ impl RangeFrame {
         Ok(doubles(&self.key, rows)?.map(|(keys, _)| keys))
     }
 
-    /// The keys in all frames that contain one of some rows; `None`: not known. Rows without a key are only in each other's frames.
+    /// The key range of all frames that contain a changed row; `None` if unknown. Rows with a NULL key are only in each other's frames.
     pub fn around(&self, changed: &RecordBatch) -> Result<Option<RangeInclusive<f64>>> {
         let Some((keys, of)) = doubles(&self.key, changed)? else { return Ok(None) };
         let mut width = self.width;
@@ -86,7 +86,7 @@ impl RangeFrame {
             let Some((bounds, _)) = doubles(bound, changed)?.filter(|(_, own)| *own == of) else { return Ok(None) };
             width += keys.iter().zip(&bounds).filter_map(|(key, bound)| Some((key? - bound?).abs())).fold(0.0, f64::max);
         }
-        // Months and days have different lengths elsewhere.
+        // Months and days vary in length.
         width += match of {
             DataType::Timestamp(..) if width > DAY_MICROS / 2.0 => width / 8.0 + DAY_MICROS,
             DataType::Date32 => width / 8.0 + 1.0,

@@ -1,4 +1,4 @@
-//! Which functions exist: DataFusion's, and ours.
+//! The function registry: DataFusion's functions and Eddyline's own.
 //!
 //! One registry for planning, for decoding stored expressions and for batch execution, so that a view and its batch oracle call the same code.
 
@@ -19,10 +19,10 @@ use std::sync::{Arc, LazyLock};
 
 static STATE: LazyLock<SessionState> = LazyLock::new(|| {
     let mut state = SessionStateBuilder::new().with_config(session_config()).with_default_features().build();
-    // An old one goes with all its names, so all go before any is given again: a state that is built from this one registers each function under all its
-    // names, in any order.
+    // Deregistering a function removes all its aliases, so remove every replaced function before registering any. A state derived from
+    // this one registers each function under all its aliases, in arbitrary order.
     for function in our_functions() {
-        // It may have another name first.
+        // The name may be an alias of the old function.
         let old = state.scalar_functions().get(function.name()).map(|old| old.name().to_owned());
         for name in old.iter().map(String::as_str).chain([function.name()]) {
             state.deregister_udf(name).expect("the registry forgets every function");
@@ -60,7 +60,7 @@ pub fn session_context() -> SessionContext {
     SessionContext::new_with_state(STATE.clone())
 }
 
-/// What decoding looks functions up in.
+/// The context that resolves function names during decoding.
 pub fn task_context() -> Arc<TaskContext> {
     TASK.clone()
 }
@@ -107,7 +107,7 @@ impl ScalarUDFImpl for Cell {
     }
 }
 
-/// The functions that DataFusion lacks or has differently.
+/// The functions that DataFusion lacks or implements differently.
 pub fn our_functions() -> Vec<Arc<ScalarUDF>> {
     let mut all: Vec<_> = Arithmetic::ALL.into_iter().map(Arithmetic::function).collect();
     all.extend([casts::function(), cell(), single::function()]);
@@ -122,14 +122,14 @@ pub fn our_functions() -> Vec<Arc<ScalarUDF>> {
     all
 }
 
-/// A function of [`our_functions`]: nobody else's of its name may stand in for it.
+/// Looks up one of [`our_functions`], never a DataFusion function of the same name.
 pub fn our_own(name: &str) -> Option<Arc<ScalarUDF>> {
     static ALL: LazyLock<HashMap<String, Arc<ScalarUDF>>> =
         LazyLock::new(|| our_functions().into_iter().map(|f| (f.name().to_owned(), f)).collect());
     ALL.get(name).cloned()
 }
 
-/// What the engine below has that is Postgres', and what the planner makes of constructs.
+/// DataFusion functions that match PostgreSQL, or that the planner generates for SQL syntax.
 const OF_THE_ENGINE: [&str; 15] = [
     "array_element",
     "array_has",
@@ -148,7 +148,7 @@ const OF_THE_ENGINE: [&str; 15] = [
     "struct",
 ];
 
-/// A scalar function that statements may call. The engine knows many more, some under Postgres' names with other meanings.
+/// A scalar function that statements may call. DataFusion has many more, some with PostgreSQL's names but other semantics.
 pub fn offered(name: &str) -> Option<Arc<ScalarUDF>> {
     OF_THE_ENGINE.contains(&name).then(|| scalar(name)).flatten().or_else(|| our_own(name))
 }

@@ -1,5 +1,5 @@
-//! `round`, `trunc`, `ceil` and `floor` with Postgres' rules: halves of doubles go to the even neighbour, those of decimals away from zero, and a decimal result has
-//! the digits that were asked for.
+//! `round`, `trunc`, `ceil` and `floor` as in PostgreSQL: floats round half to even, decimals round half away from zero, and a decimal
+//! result has the requested scale.
 
 use crate::assignment::assign;
 use crate::operators::no_operator;
@@ -47,12 +47,12 @@ struct Round {
     signature: Signature,
 }
 
-/// Digits after the point that a call is to leave.
+/// The scale to round to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Digits {
-    /// So many; negative: zeros before the point.
+    /// A constant. A negative scale rounds to the left of the point.
     Known(i64),
-    /// Each row says.
+    /// Varies by row.
     ByRow,
 }
 

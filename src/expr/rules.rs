@@ -58,7 +58,7 @@ pub fn physical(is_chosen: &dyn Fn(&str) -> bool, enforcement: PhysicalRule) -> 
 /// A rule that rewrites physical plans.
 pub type PhysicalRule = Arc<dyn PhysicalOptimizerRule + Send + Sync>;
 
-/// A rule of DataFusion, kept away from the plans that it gets wrong.
+/// A DataFusion rule that skips the plans that it would rewrite incorrectly.
 #[derive(Debug)]
 struct Guarded(Arc<dyn OptimizerRule + Send + Sync>);
 

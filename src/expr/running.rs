@@ -1,27 +1,27 @@
-//! Window calls whose value follows from the rows up to their own: numbers, counts, sums, extremes.
+//! Cumulative window functions, whose frame starts with the partition: ranks, counts, sums, minimums and maximums.
 
 use crate::encode::column_name;
 use arrow::datatypes::{DataType, Schema};
 use datafusion::common::ScalarValue;
 use datafusion::logical_expr::{Expr, WindowFrameBound, WindowFrameUnits};
 
-/// What is known of such a call.
+/// A cumulative window function call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Running {
-    /// What it gives.
+    /// The function.
     pub what: Fold,
-    /// The last row that it looks at.
+    /// The end of its frame.
     pub until: Until,
 }
 
-/// What a call makes of rows; columns are positions among those that it reads.
+/// The function of a cumulative call. Column indexes refer to the columns that the call reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Fold {
     RowNumber,
     Rank,
     DenseRank,
-    /// Of rows, or of values that are not NULL.
+    /// Counts rows, or the non-NULL values of a column.
     Count(Option<usize>),
     Sum(usize),
     Min(usize),
@@ -31,11 +31,11 @@ pub enum Fold {
 /// Where a frame that begins with its partition ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Until {
-    /// With the row itself.
+    /// At the current row.
     Row,
-    /// With the last row that the order does not tell from it.
+    /// At the current row's last peer.
     Peers,
-    /// With the partition.
+    /// At the end of the partition.
     End,
 }
 
@@ -49,7 +49,7 @@ fn is_number(data_type: &DataType, sum: &DataType) -> bool {
     }
 }
 
-/// What a call is, if it is one of these. `input` are the columns that it reads, `output` is the type that it gives.
+/// Recognizes a cumulative call. `input` holds the columns that it reads, and `output` is its result type.
 pub(crate) fn running(expr: &Expr, input: &Schema, output: &DataType) -> Option<Running> {
     let Expr::WindowFunction(function) = expr else { return None };
     let params = &function.params;

@@ -1,4 +1,4 @@
-//! The value of a subquery that may have one row only.
+//! The cardinality check of scalar subqueries.
 
 use arrow::array::AsArray;
 use arrow::datatypes::{DataType, Int64Type};
@@ -8,7 +8,7 @@ use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF, Sca
 use eddyline_types::{Error, SqlState};
 use std::sync::{Arc, LazyLock};
 
-/// `eddy_single(rows, value)`: the value, unless there is a second row.
+/// `eddy_single(rows, value)`: returns the value, or fails if there is more than one row.
 pub fn function() -> Arc<ScalarUDF> {
     static FUNCTION: LazyLock<Arc<ScalarUDF>> =
         LazyLock::new(|| Arc::new(ScalarUDF::from(Single { signature: Signature::any(2, Volatility::Immutable) })));

@@ -1,4 +1,4 @@
-//! Variance and standard deviation of exact numbers, from their count, sum and sum of squares: exact, and so the same whatever came and went in between.
+//! Variance and standard deviation from an exact count, sum and sum of squares, so retractions cause no rounding drift.
 
 use crate::operators::numeric::{divide, multiply, root, subtract, whole};
 use crate::pg_types::NUMERIC;
@@ -9,7 +9,7 @@ use datafusion::common::{Result, exec_err};
 use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility};
 use std::sync::{Arc, LazyLock};
 
-/// Which statistic.
+/// A variance or standard deviation aggregate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Statistic {
     /// `var_samp`, `variance`.

@@ -54,7 +54,7 @@ pub fn integers(times: &ArrayRef) -> Result<Int64Array, ArrowError> {
     Ok(cast(times, &DataType::Int64)?.as_primitive::<Int64Type>().clone())
 }
 
-/// The inverse of [`integers`]. What the type cannot hold is NULL.
+/// The inverse of [`integers`]. Out-of-range values become NULL.
 pub fn times(integers: &Int64Array, data_type: &DataType) -> Result<ArrayRef, ArrowError> {
     match data_type {
         DataType::Date32 => cast(&cast(integers, &DataType::Int32)?, data_type),

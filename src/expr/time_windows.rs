@@ -1,4 +1,4 @@
-//! Windows of time: `eddy_tumble(time, size)` and `eddy_hop(time, slide, size)`, what TUMBLE and HOP in FROM call. Windows are counted from 1970-01-01.
+//! `eddy_tumble(time, size)` and `eddy_hop(time, slide, size)`, which implement TUMBLE and HOP. Windows are aligned to 1970-01-01.
 //!
 //! Each function may have two more arguments: an offset and a time zone, whose wall clock the bounds then follow.
 
@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 const HOUR: i64 = 3_600_000_000;
 const DAY: i64 = 24 * HOUR;
-/// Windows that one row may be in.
+/// The maximum number of windows per row.
 const MAX_WINDOWS: usize = 10_000;
 
 /// `(start, slide, size)`: the end of a window.
@@ -65,7 +65,7 @@ fn external(error: Error) -> DataFusionError {
     DataFusionError::External(Box::new(error))
 }
 
-/// How long a window is, or how far apart windows begin.
+/// A window's size or slide.
 #[derive(Clone, Copy)]
 enum Span {
     Months(i64),

@@ -5,9 +5,9 @@ use arrow::array::{Array, ArrayRef, AsArray, ListArray, UInt32Array, new_null_ar
 use arrow::compute::take;
 use eddyline_types::{Error, Result};
 
-/// What is left of one input batch.
+/// The iteration state over one input batch.
 pub struct Unnesting {
-    /// Each column, and whether its elements are taken. Lists run side by side; shorter ones go on with NULL.
+    /// Each column, and whether it is unnested. Lists are zipped; shorter ones are padded with NULL.
     columns: Vec<(ArrayRef, bool)>,
     lists: Vec<ListArray>,
     rows: usize,
@@ -27,7 +27,7 @@ pub struct UnnestedPart {
 }
 
 impl Unnesting {
-    /// Over columns of `rows` rows, each with whether it is a list to take the elements of.
+    /// Starts on `rows` rows. Each column comes with whether it is unnested.
     pub fn new(columns: Vec<(ArrayRef, bool)>, rows: usize) -> Result<Self> {
         let lists = columns.iter().filter(|(_, is_list)| *is_list).map(|(column, _)| column.as_list_opt::<i32>().cloned());
         let lists = lists.collect::<Option<_>>().ok_or_else(|| Error::internal("only lists have elements"))?;

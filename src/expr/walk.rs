@@ -1,10 +1,9 @@
-//! Walks through expressions and plans. DataFusion's are generic and long: each closure would compile all of them again.
+//! Traversal of expressions and plans. DataFusion's generic traversals would be monomorphized for every closure.
 
 use datafusion::common::Result;
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::logical_expr::{Expr, LogicalPlan};
 
-/// What a closure makes of a node.
 type Made<T> = Result<Transformed<T>>;
 
 /// Methods of `TreeNode`, compiled once for all closures.
@@ -15,27 +14,27 @@ pub trait Walk: TreeNode {
         self.transform_up(f)
     }
 
-    /// Shows each node, parents first: `apply`.
+    /// Visits each node, parents first: `apply`.
     fn for_each<'n>(&'n self, mut f: impl FnMut(&'n Self) -> Result<TreeNodeRecursion>) -> Result<TreeNodeRecursion> {
         let f: &mut dyn FnMut(&'n Self) -> Result<TreeNodeRecursion> = &mut f;
         self.apply(f)
     }
 
-    /// Whether there is such a node.
+    /// Whether any node matches.
     fn has(&self, mut is_meant: impl FnMut(&Self) -> bool) -> bool {
         let mut found = false;
         let look = self.for_each(|node| {
             found = is_meant(node);
             Ok(if found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
         });
-        // The closure gives no error.
+        // The closure cannot fail.
         look.is_ok() && found
     }
 }
 
 impl<T: TreeNode> Walk for T {}
 
-/// The same for what only plans have.
+/// Traversals specific to plans.
 pub trait WalkPlan: Sized {
     /// Replaces plans, children and plans of subqueries first: `transform_up_with_subqueries`.
     fn map_all_up(self, f: impl FnMut(Self) -> Made<Self>) -> Made<Self>;

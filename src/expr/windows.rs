@@ -32,7 +32,7 @@ pub struct CompiledWindow {
     session: Option<(usize, i64)>,
 }
 
-/// How many rows before and after its own a call looks at; `None`: as many as there are, or nobody knows.
+/// How many preceding and following rows a call reads; `None` if unbounded or unknown.
 pub fn reach(expr: &Expr) -> Option<(usize, usize)> {
     let Expr::WindowFunction(function) = expr else { return None };
     let params = &function.params;
@@ -47,7 +47,7 @@ pub fn reach(expr: &Expr) -> Option<(usize, usize)> {
                 Some(Expr::Literal(value, _)) => count(value)?,
                 Some(_) => return None,
             };
-            // Without NULLs the offset counts other rows.
+            // With IGNORE NULLS, the offset does not count every row.
             let all_count = params.null_treatment != Some(NullTreatment::IgnoreNulls);
             all_count.then_some(if name == "lag" { (offset, 0) } else { (0, offset) })
         }
@@ -86,12 +86,12 @@ impl CompiledWindow {
         Ok(CompiledWindow { expr, data_type, columns, schema: schema.inner().clone(), reach, range, running, session })
     }
 
-    /// The input columns that it reads, in the order in which `evaluate` wants them.
+    /// The input columns that it reads, in the order that `evaluate` expects.
     pub fn columns(&self) -> &[usize] {
         &self.columns
     }
 
-    /// What the call is, if its value follows from the rows up to its own.
+    /// The call as a cumulative window function, if it is one.
     pub fn running(&self) -> Option<Running> {
         self.running
     }
@@ -106,7 +106,7 @@ impl CompiledWindow {
         &self.data_type
     }
 
-    /// How many rows before and after its own a value depends on; `None`: any number.
+    /// How many preceding and following rows a value depends on; `None` if unbounded.
     pub fn reach(&self) -> Option<(usize, usize)> {
         self.reach
     }
@@ -120,7 +120,7 @@ impl CompiledWindow {
         Ok(RecordBatch::try_new_with_options(self.schema.clone(), columns, &RecordBatchOptions::new().with_row_count(Some(rows)))?)
     }
 
-    /// For such a call, the keys in all frames that contain one of some rows; `None`: not known.
+    /// For a bounded RANGE frame, the key range of all frames that contain any of these rows; `None` if unknown.
     pub fn keys_around(&self, columns: Vec<ArrayRef>, rows: usize) -> Option<std::ops::RangeInclusive<f64>> {
         self.range.as_ref()?.around(&self.batch(columns, rows).ok()?).ok()?
     }
@@ -143,7 +143,7 @@ impl CompiledWindow {
     }
 }
 
-/// An expression over the columns that it reads only, and their positions.
+/// Rewrites an expression over only the columns that it reads, and returns their positions.
 pub(crate) fn narrowed(expr: Expr, input: &Schema) -> Result<(Expr, Vec<usize>)> {
     let used = expr.column_refs();
     let positions: Vec<usize> = (0..input.fields().len()).filter(|i| used.iter().any(|c| c.name == column_name(*i))).collect();

@@ -47,14 +47,14 @@ pub fn to_base64(bytes: &[u8]) -> String {
     text
 }
 
-/// Digits times `10^scale` as the shortest two's complement number; `None`: no number, or one beyond the precision.
+/// The unscaled value in minimal two's complement; `None` if the text is not a number or exceeds the precision.
 pub(crate) fn unscaled(digits: &str, precision: u8, scale: i8) -> Option<Vec<u8>> {
     let all = eddyline_types::value_parse::parse_decimal256(digits, precision, scale).ok()?.to_be_bytes();
     let sign = if all[0] < 0x80 { 0 } else { 0xff };
     Some(all[all.windows(2).take_while(|pair| pair[0] == sign && pair[1] & 0x80 == sign & 0x80).count()..].to_vec())
 }
 
-/// A two's complement number with so many decimals, as text; `None`: too long.
+/// Formats a two's complement number with a scale; `None` if it is too long.
 pub(crate) fn text(bytes: &[u8], scale: i32) -> Option<String> {
     if bytes.len() > MAX_BYTES || !(-400..=400).contains(&scale) {
         return None;

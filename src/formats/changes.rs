@@ -14,11 +14,11 @@ use eddyline_types::{Error, Result};
 pub mod record {
     /// A new row, or a new version.
     pub const PUT: u8 = b'P';
-    /// A row that is gone: its key, or all of it.
+    /// A deleted row: its key, or all its values.
     pub const DELETE: u8 = b'D';
-    /// The same for the row that the next PUT replaces.
+    /// The before image of the next PUT: its key, or all its values.
     pub const BEFORE: u8 = b'B';
-    /// All rows are gone.
+    /// The table was truncated.
     pub const TRUNCATE: u8 = b'T';
 }
 
@@ -75,7 +75,7 @@ pub fn next_value<'a>(bytes: &mut &'a [u8]) -> Result<Value<'a>> {
     })
 }
 
-/// The position of our column among the source's. An exact match goes before one in another case.
+/// The index of a column among the upstream columns. An exact match wins over a case-insensitive one.
 pub fn find_column<'a>(names: impl Iterator<Item = &'a str> + Clone, ours: &str) -> Option<usize> {
     names.clone().position(|name| name == ours).or_else(|| names.clone().position(|name| name.to_lowercase() == ours.to_lowercase()))
 }
@@ -85,10 +85,10 @@ pub struct ChangeDecoder {
     columns: Columns,
     ours: Vec<String>,
     key: Vec<usize>,
-    /// The last packet's names, as it has them and one by one.
+    /// The last packet's raw header; `names` is its parsed form.
     header: Vec<u8>,
     names: Vec<String>,
-    /// The position in a record of each of our columns. One that the source does not have is NULL.
+    /// The record position of each local column. A column missing upstream is NULL.
     sources: Vec<Option<usize>>,
 }
 
@@ -138,7 +138,7 @@ impl ChangeDecoder {
         Ok(())
     }
 
-    /// Returns whether the row was taken.
+    /// Returns whether the row was accepted.
     fn append(&mut self, values: &[Value<'_>], what: i64, is_copying: bool, errors: &mut Vec<ErrorRecord>) -> bool {
         let (sources, key) = (&self.sources, &self.key);
         let fill = |row: &mut Row<'_>| {

@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 /// The default of `unavailable.value.placeholder`.
 pub const UNAVAILABLE: &str = "__debezium_unavailable_value";
-/// It stands in arrays of UUIDs: the name-based UUID of that text.
+/// The placeholder in UUID arrays: the name-based UUID of that text.
 const UNAVAILABLE_UUID: &str = "b68a35a7-17ad-35b3-af2a-ae46edb4545a";
 
-/// What an event says has happened.
+/// The `op` of a change event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Operation {
     /// An insert, or a row of a snapshot.
@@ -74,7 +74,7 @@ fn producer(source: &str) -> Producer {
     }
 }
 
-/// The text that stands for a value that the source's log does not have.
+/// The text that Debezium sends for an unchanged value that the upstream log omits.
 #[derive(Clone, Debug)]
 pub(crate) struct Placeholder(pub(crate) Arc<str>);
 

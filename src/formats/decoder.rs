@@ -1,4 +1,4 @@
-//! Messages to changes of rows, by FORMAT and ENCODE of a source.
+//! Decodes messages into row changes, according to a source's FORMAT and ENCODE.
 //!
 //! A message has a key and a value. PLAIN: the value is a new row. UPSERT: it is the newest row of its key, and a tombstone deletes that.
 //! DEBEZIUM: it is a change event. Key columns that the value lacks come from the message key.
@@ -16,7 +16,7 @@ use crate::{SchemaSource, key};
 use eddyline_types::{Error, Result, SqlState};
 use std::collections::BTreeMap;
 
-/// What messages say of rows.
+/// The FORMAT clause: how messages represent changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Format {
@@ -55,14 +55,14 @@ pub enum MessageEncoding {
     },
 }
 
-/// All that a decoder is told.
+/// The configuration of a decoder.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DecoderSettings {
     /// FORMAT.
     pub format: Format,
     /// ENCODE.
     pub encoding: MessageEncoding,
-    /// Messages start with the ID of a schema that [`Decoder::learn`] can be told.
+    /// Messages start with a schema ID; [`Decoder::learn`] supplies the schemas.
     pub has_registry: bool,
     /// How keys are written.
     pub key: KeyFormat,
@@ -86,16 +86,16 @@ pub struct Message<'a> {
     pub value: Option<&'a [u8]>,
     /// Fills the columns of INCLUDE.
     pub metadata: Option<&'a dyn Fn(&mut Row<'_>) -> Result<(), Problem>>,
-    /// All messages of the source are in one order, so a TRUNCATE has a place among them.
+    /// The source's messages are totally ordered, so a TRUNCATE can be applied.
     pub is_ordered: bool,
 }
 
 /// Why a message was not decoded.
 #[derive(Debug)]
 pub enum DecodeFailure {
-    /// It is no row.
+    /// The message is invalid.
     Rejected(Problem),
-    /// The decoder has to learn this schema first.
+    /// This schema must be loaded first.
     UnknownSchema(u32),
 }
 
@@ -117,7 +117,7 @@ enum WriterSchema {
     Json,
 }
 
-/// A row as it stands in a message.
+/// An undecoded row within a message.
 enum Record<'a> {
     Json(JsonRecord<'a>),
     Avro(AvroRecord<'a>),
@@ -134,12 +134,12 @@ pub struct Decoder {
     scratch: Scratch,
 }
 
-/// What does not change while a message is decoded.
+/// State that is immutable while a message is decoded.
 struct Known {
     settings: DecoderSettings,
     placeholder: Placeholder,
     schemas: BTreeMap<u32, Result<WriterSchema>>,
-    /// That of `schema.location`.
+    /// The schema from `schema.location`.
     only_schema: Option<WriterSchema>,
 }
 
@@ -172,18 +172,18 @@ impl Decoder {
         }
     }
 
-    /// Tells the schema of an ID, or why there is none.
+    /// Caches the schema of an ID, or the error from fetching it.
     pub fn learn(&mut self, id: u32, source: Result<SchemaSource>) {
         let schema = source.and_then(|source| self.prepare(&source));
         self.known.schemas.insert(id, schema);
     }
 
-    /// Forgets that an ID has no schema, so that it is asked for again.
+    /// Drops a cached miss, so that the schema is requested again.
     pub fn forget(&mut self, id: u32) {
         self.known.schemas.remove(&id);
     }
 
-    /// Tells the schema of all messages.
+    /// Sets a fixed schema for all messages.
     pub fn set_schema(&mut self, source: &SchemaSource) -> Result<()> {
         let schema = self.prepare(source)?;
         if let WriterSchema::Protobuf(reader) = &schema {
@@ -232,7 +232,7 @@ impl Known {
         Ok(self.schemas.get(&id).ok_or(DecodeFailure::UnknownSchema(id))?.as_ref().map_err(Error::clone)?)
     }
 
-    /// `None`: it stands for a tombstone.
+    /// Returns `None` for a tombstone.
     #[inline]
     fn value<'a>(&'a self, bytes: &'a [u8], names: &[Option<String>], scratch: &mut Scratch) -> Result<Option<Record<'a>>, DecodeFailure> {
         let names = if self.settings.format == Format::Debezium { &[] } else { names };
@@ -256,7 +256,7 @@ impl Known {
         Ok(schema.record(body, self.message_name(), names, scratch)?)
     }
 
-    /// Gives a row the metadata, the record's fields, and what is missing of the key.
+    /// Fills a row from the metadata, the record's fields and, for unset key columns, the message key.
     #[inline]
     fn fill(
         &self,

@@ -1,4 +1,4 @@
-//! Decoders against messages that are written here by the rules of their formats, and against bytes that follow none.
+//! Tests decoders on hand-encoded messages and on malformed bytes.
 
 use crate::csv::CsvFormat;
 use crate::decoder::{DecodeFailure, Decoder, DecoderSettings, Format, Message, MessageEncoding};
@@ -52,7 +52,7 @@ impl Bench {
         }
     }
 
-    /// The rows of a message, each after what it does.
+    /// The rows of a message, each prefixed with its action.
     fn row(&mut self, key: Option<&str>, value: Option<&[u8]>) -> String {
         self.take(key.map(str::as_bytes), value).map_or_else(|error| error, |()| self.rows())
     }
@@ -267,7 +267,7 @@ fn proto() -> eddyline_types::Result<SchemaSource> {
     Ok(SchemaSource { references: vec![("place.proto".into(), place.into())], ..SchemaSource::new("PROTOBUF", PROTO) })
 }
 
-/// The second message of [`PROTO`]: its place comes in two parts, and a rival follows its name.
+/// The second message of [`PROTO`]: `place` comes in two parts, and another oneof member follows `name`.
 const INDEXED: &[u8] = b"\x02\x02\x08\x05\x22\x05\x0a\x03Ulm\x12\x01a\x22\x02\x10\x01\x38\x01\x2a\x02\x08\x3c\x32\x05\x0a\x01\x7b\x18\x01";
 
 #[test]

@@ -9,7 +9,7 @@ use eddyline_types::sql_types::sql_name;
 use eddyline_types::value_text::TextColumn;
 use serde_json::{Value, json};
 
-/// A batch that can write its rows.
+/// Writes the rows of a batch as JSON.
 pub struct JsonRows<'a> {
     batch: &'a RecordBatch,
     columns: Vec<TextColumn<'a>>,

@@ -9,7 +9,7 @@ use eddyline_types::{Error, SqlState};
 /// How keys are written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum KeyFormat {
-    /// Told from each key.
+    /// Detected for each key.
     #[default]
     Auto,
     /// The text of the only key column.
@@ -35,7 +35,7 @@ fn is_binary(key: &[u8]) -> bool {
     key.iter().any(|byte| !byte.is_ascii_graphic() && *byte != b' ')
 }
 
-/// The value of a key that is no text and has the size of an integer, for an integer column.
+/// For an integer column, decodes a binary key that has the size of an integer.
 pub(crate) fn as_integer(key: &[u8], row: &Row<'_>) -> Option<i64> {
     big_endian(key).filter(|_| is_binary(key) && only_column(row).is_ok_and(|at| row.column(at).data_type().is_integer()))
 }

@@ -1,4 +1,4 @@
-//! Logical types: what Avro's `logicalType` and the schema names of Kafka Connect and Debezium say of a value.
+//! Logical types, from Avro's `logicalType` and the schema names of Kafka Connect and Debezium.
 
 use crate::binary;
 use crate::convert::{Datum, Ticks};
@@ -85,7 +85,7 @@ impl Logical {
         }
     }
 
-    /// The value that a physical one stands for. One of another physical type stays as it is, as Avro's specification asks.
+    /// Interprets a physical value. A value of an unexpected physical type is unchanged, as Avro's specification requires.
     pub(crate) fn apply(self, datum: Datum<'_>) -> Result<Datum<'_>> {
         Ok(match (self, datum) {
             (Logical::Plain, datum) => datum,
@@ -139,13 +139,13 @@ fn without_signed_year(text: &str) -> Option<String> {
     }
 }
 
-/// A two's complement number with so many decimals.
+/// A decimal from its two's complement unscaled value.
 pub(crate) fn decimal(unscaled: &[u8], scale: i64) -> Result<Datum<'static>> {
     let digits = i32::try_from(scale).ok().and_then(|scale| binary::text(unscaled, scale));
     digits.map(Datum::Decimal).ok_or_else(|| Error::user(SqlState::NUMERIC_OUT_OF_RANGE, "numeric field overflow: the decimal is too long"))
 }
 
-/// `None`: it is no record of `scale` and `value`.
+/// `None` if the value is not a record of `scale` and `value`.
 fn variable_decimal(record: &Datum<'_>) -> Result<Option<Datum<'static>>> {
     let scale = match record.at("scale")? {
         Some(Datum::Integer(scale)) => Some(scale),

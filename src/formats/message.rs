@@ -12,11 +12,11 @@ use eddyline_types::{Error, Result, SqlState};
 
 /// Writes the keys or the values of messages.
 pub enum RowEncoder {
-    /// As objects.
+    /// JSON objects.
     Json,
-    /// After a prefix, which names the schema in a registry.
+    /// Avro, after a prefix that identifies the schema in a registry.
     Avro(AvroSchema, Vec<u8>),
-    /// The same, as messages of the type at this position.
+    /// Protobuf messages of the type at this index, after such a prefix.
     Protobuf(ProtobufSchema, usize, Vec<u8>),
 }
 
@@ -25,7 +25,7 @@ pub fn schema_prefix(id: u32) -> Vec<u8> {
     [&[0][..], &id.to_be_bytes()].concat()
 }
 
-/// Refuses a column name that Avro or Protobuf cannot give a field.
+/// Rejects a column name that is not a valid Avro or Protobuf field name.
 pub(crate) fn check_field_name<'a>(name: &'a str, encoding: &str) -> Result<&'a str> {
     if name.starts_with(|c: char| !c.is_ascii_digit()) && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
         return Ok(name);
@@ -84,9 +84,9 @@ impl RowEncoder {
 pub struct MessageEncoder {
     /// FORMAT.
     pub format: Format,
-    /// Of values.
+    /// Encodes values.
     pub value: RowEncoder,
-    /// Of keys.
+    /// Encodes keys.
     pub key: RowEncoder,
     /// The columns of the key; none if messages have no key.
     pub key_columns: Vec<usize>,
@@ -97,7 +97,7 @@ pub struct MessageEncoder {
 /// A message, and the position of its change.
 #[derive(Clone, Copy, Debug)]
 pub struct Encoded<'a> {
-    /// Among the changes.
+    /// The index of the change in its batch.
     pub row: usize,
     /// Its key.
     pub key: Option<&'a [u8]>,
@@ -137,7 +137,7 @@ impl MessageEncoder {
                 send(message)?;
             }
             if kind == change::DELETE {
-                // A tombstone lets the broker forget the key.
+                // A tombstone lets log compaction remove the key.
                 send(Encoded { value: None, ..message })?;
             }
         }

@@ -1,4 +1,4 @@
-//! Files as people save them: gzip and zstd, UTF-16 and other character sets, CR line ends. Each is told by the first bytes.
+//! Decompression (gzip, zstd), character set conversion and line ending detection, all chosen from a file's first bytes.
 
 pub use encoding_rs::Encoding as Charset;
 
@@ -8,12 +8,12 @@ use flate2::write::MultiGzDecoder;
 use std::io::Write;
 use zstd::stream::raw::Operation;
 
-/// UTF-8's.
+/// The UTF-8 byte order mark.
 pub const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
-/// Bytes that one step decompresses, about.
+/// Approximate bytes decompressed per step.
 const STEP_BYTES: usize = 128 << 10;
 
-/// The first bytes of files that are no text, what they are, and what to do.
+/// Magic numbers of binary formats, each with a description and a hint.
 const SIGNATURES: [(&[u8], &str, &str); 9] = [
     (b"PAR1\x15", "a Parquet file", "Use ENCODE PARQUET."),
     (b"Obj\x01", "an Avro container file", "Use ENCODE AVRO."),
@@ -26,7 +26,7 @@ const SIGNATURES: [(&[u8], &str, &str); 9] = [
     (b"\0\0\xfe\xff", "in UTF-32", "Save it as UTF-8."),
 ];
 
-/// Refuses data that is of another kind than text, and says which.
+/// Rejects a known binary format and names it.
 pub fn check_is_text(head: &[u8]) -> Result<()> {
     let tar = head.get(257..263).filter(|magic| *magic == b"ustar\0" || *magic == b"ustar " && head[99] == 0);
     let known = SIGNATURES.iter().find(|(magic, ..)| head.starts_with(magic)).map(|(_, what, hint)| (*what, *hint));
@@ -56,7 +56,7 @@ pub fn charset(name: &str) -> Option<&'static Charset> {
     Charset::for_label_no_replacement(name.as_bytes())
 }
 
-/// `None`: it is UTF-8. A byte order mark outweighs what was stated.
+/// `None` for UTF-8. A byte order mark overrides the stated character set.
 fn charset_of(head: &[u8], stated: Option<&'static Charset>) -> Option<&'static Charset> {
     let unmarked = match head {
         [1..=255, 0, 1..=255, 0, ..] => Some(UTF_16LE),
@@ -123,7 +123,7 @@ fn damaged(why: impl std::fmt::Display) -> Error {
     Error::user(SqlState::DATA_EXCEPTION, format!("the compressed data is damaged: {why}"))
 }
 
-/// The refusal of data that grows beyond a limit.
+/// The error for data above the decompression limit.
 pub fn too_large(limit: u64) -> Error {
     Error::user(SqlState::LIMIT_EXCEEDED, format!("the data is larger than {limit} bytes when it is decompressed"))
 }
@@ -190,7 +190,7 @@ impl Transcoder {
             input = &input[read..];
             match result {
                 DecoderResult::InputEmpty => break,
-                // No UTF-8 has this byte, so its record is rejected and the others are read.
+                // This byte is invalid in UTF-8, so only its record is rejected.
                 DecoderResult::Malformed(..) => out.push(0xff),
                 DecoderResult::OutputFull => {}
             }

@@ -11,7 +11,7 @@ pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Several times the bundle of all public authorities.
 const MAX_PEM_BYTES: u64 = 4 << 20;
 
-/// Which server it is.
+/// The database product.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Dialect {
     Postgres,
@@ -42,7 +42,7 @@ const TLS_MODES: [(&str, TlsMode); 10] = [
     ("verify_identity", TlsMode::VerifyFull),
 ];
 
-/// What is needed to connect.
+/// Connection parameters.
 #[derive(Clone)]
 pub(crate) struct Login {
     pub host: String,
@@ -53,12 +53,12 @@ pub(crate) struct Login {
     pub tls: TlsMode,
     /// PEM text, or the path of a PEM file.
     root_certificates: Option<String>,
-    /// How long the server may stay silent while an answer is due.
+    /// The response timeout.
     pub timeout: Duration,
 }
 
 impl Login {
-    /// Reads the options. `names`: those of host, user and database, which differ between sources and sinks.
+    /// Parses the options. The option names for host, user and database differ between sources and sinks.
     pub fn parse(options: &mut Options<'_>, dialect: Dialect, [host, user, database]: [&str; 3]) -> Result<Self> {
         let default_port = if dialect == Dialect::Postgres { 5432 } else { 3306 };
         let login = Login {
@@ -87,7 +87,7 @@ impl Login {
         Ok(login)
     }
 
-    /// The authorities that the user trusts, as PEM; `None`: the public ones.
+    /// The trusted certificate authorities as PEM; `None` means the public ones.
     pub fn root_certificates(&self) -> Result<Option<Vec<u8>>> {
         let is_small_file = |path: &str| std::fs::metadata(path).is_ok_and(|file| file.is_file() && file.len() <= MAX_PEM_BYTES);
         let read = |given: &String| match given.contains("-----BEGIN") {

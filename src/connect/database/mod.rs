@@ -1,4 +1,4 @@
-//! PostgreSQL and MySQL at both ends: change data capture and sinks.
+//! CDC sources and sinks for PostgreSQL and MySQL.
 //!
 //! Reading order: `login` (how a server is reached), [`capture`] (what both sources share), `sink` (what both sinks share), then `postgres`
 //! and `mysql`.
@@ -26,7 +26,7 @@ fn first(rows: &TextRows, at: usize) -> &str {
     rows.first().map_or("", |row| field(row, at))
 }
 
-/// A table of the other database. MySQL's databases count as schemas.
+/// A table in the external database. MySQL's databases count as schemas.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct TableName {
     schema: String,
@@ -39,7 +39,7 @@ impl fmt::Display for TableName {
     }
 }
 
-/// A task that ends with its owner.
+/// A task that is aborted on drop.
 struct OwnedTask<T = ()>(JoinHandle<T>);
 
 impl<T> Drop for OwnedTask<T> {

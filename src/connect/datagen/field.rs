@@ -20,7 +20,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// Default upper bound of random numbers, as RisingWave has it.
 const DEFAULT_MAX: i64 = 32_767;
-/// Numbers for NUMERIC without precision.
+/// The type generated for NUMERIC without precision.
 const NUMBERS: DataType = DataType::Decimal128(38, 10);
 const LETTERS: &[u8; 62] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789";
 const MAX_LENGTH: u64 = 1 << 20;
@@ -28,7 +28,7 @@ const MAX_LENGTH: u64 = 1 << 20;
 /// A column to generate.
 #[derive(Clone, Debug)]
 pub(crate) struct Field {
-    /// What is generated.
+    /// The type of the generated values, before the cast to `column_type`.
     data_type: DataType,
     column_type: DataType,
     seed: u64,
@@ -266,7 +266,7 @@ impl Field {
         Arc::new(out.finish())
     }
 
-    /// So many random bytes for a row.
+    /// Generates `length` random bytes for a row.
     fn bytes(&self, row: u64, length: usize, out: &mut Vec<u8>) {
         out.clear();
         let mut state = self.hash(row);

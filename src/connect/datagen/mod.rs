@@ -1,4 +1,4 @@
-//! The `datagen` connector: rows made up by column, at a rate.
+//! The `datagen` connector: synthetic rows at a configurable rate.
 //!
 //! Every value is a pure function of its row number, the column's seed and, for times, the base time that is stored with the
 //! offset: a replay from an offset gives the same rows.
@@ -25,11 +25,11 @@ pub struct Datagen {
     fields: Vec<Field>,
     per_second: f64,
     splits: u64,
-    /// Rows there are, if a sequence ends.
+    /// The total row count, if a sequence is bounded.
     rows: Option<u64>,
 }
 
-/// Rows a generator makes: numbers `first`, `first + step`, ... and the moment that row 0 stands for.
+/// The row numbers `first`, `first + step`, ... to generate, and the time of row 0.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rows {
     pub(crate) first: u64,
@@ -80,16 +80,16 @@ struct SplitOffset {
     base_us: i64,
 }
 
-/// Makes the rows of one shard's splits.
+/// Generates the rows of one shard's splits.
 pub struct DatagenReader {
     datagen: Datagen,
     pace: Pace,
-    /// Split number and where it is. Split s of n makes rows s, s + n, ...
+    /// Split numbers and offsets. Split s of n generates rows s, s + n, ...
     splits: Vec<(u64, SplitOffset)>,
 }
 
 impl DatagenReader {
-    /// A reader that goes on at the saved offsets. A split without one starts at row 0, now.
+    /// Resumes at the saved offsets. A split without one starts at row 0, with the current time.
     pub fn new(datagen: Datagen, index: u32, count: u32, offsets: &Offsets) -> Result<Self> {
         let now = clock::unix_micros() as i64;
         let mut splits = vec![];
@@ -106,7 +106,7 @@ impl DatagenReader {
         Ok(DatagenReader { datagen, pace, splits })
     }
 
-    /// Rows that a split has in all.
+    /// The total row count of a split.
     fn rows_of(&self, split: u64) -> u64 {
         self.datagen.rows.map_or(u64::MAX, |rows| rows.saturating_sub(split).div_ceil(self.datagen.splits))
     }
@@ -120,7 +120,7 @@ impl SourceReader for DatagenReader {
         let at = (0..self.splits.len()).filter(|&i| left(self, self.splits[i]) > 0).min_by_key(|&i| self.splits[i].1.next);
         let Some(at) = at else { return Ok(None) };
         let due = self.pace.due(max_rows).await;
-        // Nothing is awaited from here on: a dropped call has made no row.
+        // No await follows, which keeps the call cancel-safe.
         let (split, offset) = self.splits[at];
         let share = due.div_ceil(self.splits.len()).max(1);
         let count = (share as u64).min(left(self, self.splits[at])) as usize;

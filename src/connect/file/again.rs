@@ -1,4 +1,4 @@
-//! Records of text files once more, for REPLAY ERRORS. A CSV record is read as its file's header names its fields.
+//! REPLAY ERRORS for text files. A CSV record is decoded with its file's header.
 
 use super::fetch::SourceStore;
 use super::open::{Opener, TextStart};
@@ -16,7 +16,7 @@ use eddyline_types::{Error, Result, SqlState};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Records that are rows of these columns now, and why the others are none.
+/// Decodes error records with the current columns. Returns the decoded rows and the remaining errors.
 pub(crate) async fn replay(
     spec: &ConnectorSpec,
     defaults: &Defaults,
@@ -69,7 +69,7 @@ fn append(lines: &mut Lines, text: &[u8], columns: &mut Columns) -> Result<()> {
     appended.map_err(|(error, _)| error)
 }
 
-/// How a file's records are decoded. Only a header needs the file.
+/// The decoder for a file's records. The file is read only if it has a header.
 async fn lines(opener: &Opener, columns: &Columns) -> Result<Lines> {
     match &opener.spec.encoding {
         FileEncoding::Json(options) => return Ok(Lines::Json(JsonReader::new(*options), Layout::Values)),

@@ -25,14 +25,14 @@ pub(crate) struct AvroFile {
     /// The file from `state.at` on, as far as it is fetched.
     buffer: Bytes,
     block: Option<Block>,
-    /// What the rest of the file may grow to.
+    /// The remaining decompression budget, in bytes.
     budget: u64,
     pending: Pending<Result<Option<Bytes>>>,
 }
 
 /// The block at `state.at`.
 struct Block {
-    /// In the file.
+    /// The block's size in the file.
     size: u64,
     count: u64,
     /// The records that are not read yet.
@@ -44,7 +44,7 @@ fn cut() -> Error {
 }
 
 impl AvroFile {
-    /// The inner error says that the file is no container of these columns. `None`: its header is not there yet.
+    /// The inner error means that the file is not an Avro container for these columns. `None` means that its header is incomplete.
     pub(super) async fn open(opener: &Opener, mut state: FileOffset, mut head: Bytes) -> Result<Result<Option<Self>>> {
         let columns = Columns::new(&opener.columns, &opener.defaults);
         let container = loop {
@@ -108,7 +108,7 @@ impl AvroFile {
                 Ok(()) => {}
                 Err(error) if self.opener.spec.mode == Mode::Append && error.message() == cut().message() => self.state.done = true,
                 Err(error) => {
-                    // A file that ends too early may still be written: it goes on when it has grown.
+                    // A truncated file may still be being written; reading resumes when it grows.
                     (self.state.done, self.state.abandoned) = (true, error.message() != cut().message());
                     self.errors.push(self.opener.record(&with_limit_hint(error)));
                 }
@@ -118,7 +118,7 @@ impl AvroFile {
         Ok(Some(SourceBatch::new(self.columns.finish()?, std::mem::take(&mut self.errors), offsets)))
     }
 
-    /// Up to where the file has to be fetched for the next block; `None` if it is there, or there is none.
+    /// The offset to fetch up to for the next block; `None` if the block is buffered or the file has ended.
     fn missing(&self) -> Result<Option<u64>> {
         let (left, known) = (self.state.size.saturating_sub(self.state.at), self.buffer.len() as u64);
         if left == 0 || self.block.is_some() {

@@ -1,4 +1,4 @@
-//! The small awkward files of `testdata/`: which rows come out, and which errors with file and line.
+//! Edge cases from `testdata/`: the expected rows, and the errors with file and line.
 
 use crate::{Offsets, SourceBatch, SourceReader};
 use arrow::array::{Array, AsArray};
@@ -141,7 +141,7 @@ async fn ndjson_files() {
     check("unterminated.ndjson", &[ALPHA], &["2: inside a string"]).await;
 }
 
-/// Reads a source that never ends until so many rows and errors have come, and a little longer to see whether more do.
+/// Reads an unbounded source until the expected rows and errors arrive, then briefly checks for extra ones.
 async fn drain(reader: &mut dyn SourceReader, want_rows: usize, want_errors: usize) -> Vec<SourceBatch> {
     let mut out: Vec<SourceBatch> = vec![];
     loop {

@@ -1,4 +1,4 @@
-//! The text of a file, piece by piece: decompressed, and in UTF-8.
+//! Streams a file's content, decompressed and transcoded to UTF-8.
 
 use super::fetch::{Fetched, SourceStore, fetch};
 use bytes::{Buf, Bytes};
@@ -24,7 +24,7 @@ pub(super) struct Content {
 }
 
 impl Content {
-    /// The next piece; an empty one at the end. The inner error says why the file cannot be read on.
+    /// The next piece, or an empty one at the end. The inner error says why the rest of the file is unreadable.
     pub(super) async fn next(&mut self) -> Result<Result<Bytes>> {
         loop {
             if self.input.is_empty() && !self.unfetched.is_empty() {

@@ -1,4 +1,4 @@
-//! Requests to the object store that survive a store that is away.
+//! Object store requests that retry through outages.
 
 use crate::access::Access;
 use bytes::Bytes;
@@ -14,12 +14,12 @@ use std::time::Duration;
 const FIRST_PAUSE: Duration = Duration::from_millis(200);
 const LONGEST_PAUSE: Duration = Duration::from_secs(10);
 
-/// A store that a source reads, and why it cannot at the moment.
+/// A source's object store and its current outage, if any.
 #[derive(Clone)]
 pub(crate) struct SourceStore {
     pub(crate) objects: Objects,
     pub(crate) outage: Arc<parking_lot::Mutex<Option<String>>>,
-    /// The rules for its files, if it is the local filesystem.
+    /// The access policy, for the local filesystem.
     access: Option<Arc<Access>>,
 }
 
@@ -29,13 +29,13 @@ impl SourceStore {
         Ok(SourceStore { objects: Objects::open_to_read(url)?, outage: Default::default(), access })
     }
 
-    /// Refuses a file that is a link to one that sources may not read.
+    /// Rejects a link to a file that sources may not read.
     pub(crate) fn check(&self, name: &str) -> Result<()> {
         self.access.as_ref().map_or(Ok(()), |access| access.check_file(&Path::new("/").join(name)))
     }
 }
 
-/// Repeats a request while the store is away, for as long as it takes.
+/// Retries a request indefinitely while the store is unavailable.
 pub(crate) async fn patiently<T, F: Future<Output = Result<T>>>(
     store: &SourceStore,
     what: &str,
@@ -56,13 +56,13 @@ pub(crate) async fn patiently<T, F: Future<Output = Result<T>>>(
     }
 }
 
-/// A part of an object, or why it is not there any more.
+/// A byte range of an object, or why it is no longer available.
 pub(crate) enum Fetched {
     Bytes(Bytes),
     Gone(&'static str),
 }
 
-/// Reads a range of an object that was this long when it was listed.
+/// Reads a range that existed when the object was listed.
 pub(crate) async fn fetch(store: &SourceStore, name: &str, range: Range<u64>) -> Result<Fetched> {
     if range.is_empty() {
         return Ok(Fetched::Bytes(Bytes::new()));

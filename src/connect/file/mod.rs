@@ -1,8 +1,8 @@
 //! The `file` connector: CSV, JSON, Avro and Parquet files below a path or URL, as a source and as a sink.
 //!
-//! Reading order: [`spec`] (options), [`mod@place`] (path and pattern), [`reader`] (which file next), [`open`] (a file met again),
-//! [`content`] (decompression), [`text`], [`avro`] and [`parquet`] with the decoders of `eddyline_formats`, [`offset`] (what is saved),
-//! [`fetch`] (requests to the store), [`again`] (REPLAY ERRORS); for sinks [`sink`], [`partition`] and [`output`].
+//! Reading order: [`spec`] (options), `location` (path and pattern), [`reader`] (file discovery), [`open`] (opening and resuming),
+//! [`content`] (decompression), [`text`], [`avro`] and [`parquet`] with the decoders of `eddyline_formats`, [`offset`] (saved state),
+//! [`fetch`] (store requests), `replay` (REPLAY ERRORS); for sinks [`sink`], [`partition`] and [`output`].
 
 mod again;
 mod avro;
@@ -34,5 +34,5 @@ pub(crate) use output::FileOutput;
 pub(crate) use place::Place;
 pub(crate) use reader::FileReader;
 pub(crate) use sink::FileWriter;
-pub(crate) use sink_spec::{FileSinkSpec, place};
+pub(crate) use sink_spec::{FileSinkSpec, file_location};
 pub(crate) use spec::{FileEncoding, FileSpec};

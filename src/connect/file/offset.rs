@@ -1,4 +1,4 @@
-//! The offset of one file: how far it was read, and what the file was then, so that another file of the same name is noticed.
+//! A file's offset: the read position, and a fingerprint that detects when the file is replaced.
 
 use eddyline_objects::ObjectInfo;
 use eddyline_types::{Error, Result};
@@ -27,13 +27,13 @@ pub(crate) struct FileOffset {
     /// xxh3-64 of them, in hex.
     #[serde(default)]
     pub(crate) head: String,
-    /// The same of the last bytes, up to [`HEAD_BYTES`]; empty if unknown.
+    /// The hash of the last bytes, up to [`HEAD_BYTES`]; empty if unknown.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) tail: String,
     /// Nothing is left to read (in append mode: for now).
     #[serde(default)]
     pub(crate) done: bool,
-    /// It was rewritten, vanished or could not be read: recorded once. It is tried again only if it changes and nothing of it was read.
+    /// The file was rewritten, deleted or unreadable, which is recorded once. It is retried only if it changes and none of it was read.
     #[serde(default)]
     pub(crate) abandoned: bool,
 }
@@ -45,13 +45,13 @@ impl FileOffset {
         FileOffset { line: 1, head_bytes: head.len() as u64, head: hash(head), ..FileOffset::default() }.seen(info)
     }
 
-    /// The same position in the file as it is now.
+    /// Keeps the position and updates the file's metadata.
     pub(crate) fn seen(mut self, info: &ObjectInfo) -> Self {
         (self.size, self.modified) = (info.size_bytes, info.modified_ms);
         self
     }
 
-    /// Whether the listing shows the file as it was.
+    /// Whether the listed file is unchanged.
     pub(crate) fn is_same(&self, info: &ObjectInfo) -> bool {
         self.size == info.size_bytes && self.modified == info.modified_ms
     }

@@ -1,4 +1,4 @@
-//! Opens a file: checks that it is the one that was read before, finds how it is written, goes to the saved position.
+//! Opens a file: verifies its fingerprint, detects its format, and seeks to the saved position.
 
 use super::avro::AvroFile;
 use super::content::Content;
@@ -39,12 +39,11 @@ impl OpenFile {
     }
 }
 
-/// What came of opening a file.
 pub(crate) enum Opened {
     File(OpenFile),
-    /// It cannot be read (any more): the offset that says so, and the error to record.
+    /// The file is unreadable: its final offset, and the error to record.
     Abandoned(FileOffset, ErrorRecord),
-    /// Nothing can be read of it yet, or it is gone without a trace.
+    /// The file has nothing to read yet, or no longer exists.
     Nothing,
 }
 
@@ -54,12 +53,12 @@ pub(crate) struct Opener {
     pub(crate) store: SourceStore,
     pub(crate) spec: Arc<FileSpec>,
     pub(crate) columns: Arc<Vec<ColumnDef>>,
-    /// With the values that the file's folders name.
+    /// Includes the values of Hive-style partition directories.
     pub(crate) defaults: Defaults,
     pub(crate) name: String,
-    /// Where an earlier reader was.
+    /// The saved offset.
     pub(crate) saved: Option<FileOffset>,
-    /// The file as it has been for so long that nobody is writing it.
+    /// The file's metadata, if it has been unchanged long enough to count as complete.
     pub(crate) quiet: Option<ObjectInfo>,
 }
 
@@ -71,7 +70,7 @@ pub(super) struct TextHead {
 
 /// Where the records of a text begin.
 pub(super) enum TextStart {
-    /// With their byte and line, and the text that is known.
+    /// The decoder, the first record's byte and line, and the text read so far.
     Found(Lines, u64, u64, TextHead),
     Bad(Box<ErrorRecord>),
     Incomplete,
@@ -88,7 +87,7 @@ impl Opener {
         decode_error("source", error, None, &self.split(), None, None)
     }
 
-    /// The notes that the file lacks columns, unless they have a default.
+    /// Warnings for columns that the file lacks and that have no default.
     pub(super) fn missing_columns(&self, is_filled: impl Fn(usize) -> bool, fields: &[&str], line: Option<u64>) -> Vec<ErrorRecord> {
         let missing = self.columns.iter().enumerate().filter(|(at, column)| !is_filled(*at) && !self.defaults.contains_key(&column.name));
         let note = |(_, ColumnDef { name, .. }): (usize, &ColumnDef)| {
@@ -163,7 +162,7 @@ impl Opener {
         Ok(saved.tail == hash(&tail) && !is_cut)
     }
 
-    /// The text from a position on. The inner error says that the file is no text.
+    /// The content from a position on. Fails if the file is not text.
     fn content(&self, size: u64, head: &Bytes, from: u64) -> Result<Content> {
         let transcoder = Transcoder::new(head, self.spec.charset)?;
         let (first, skip) = if transcoder.is_some() { (0, from) } else { (from, 0) };
@@ -172,7 +171,7 @@ impl Opener {
         Ok(Content { store, name, unfetched: first + input.len() as u64..size, transcoder, input, skip, is_growing })
     }
 
-    /// At least so many bytes of the text. A compressed file is read to its end, so that damage or a bomb shows before any of its rows.
+    /// At least `wanted` bytes of text. A compressed file is read to its end, to detect corruption or a decompression bomb before any row.
     async fn text_head(&self, size: u64, head: &Bytes, wanted: usize) -> Result<Result<TextHead>> {
         let mut content = match self.content(size, head, 0) {
             Ok(content) => content,

@@ -86,7 +86,7 @@ pub(crate) struct ParquetFile {
     fields: SchemaRef,
     schema: SchemaRef,
     converter: BatchConverter,
-    /// Decoded rows that are not given yet.
+    /// Decoded rows not yet returned.
     rest: Option<RecordBatch>,
     errors: Vec<ErrorRecord>,
     state: FileOffset,
@@ -98,7 +98,7 @@ fn unreadable(why: impl std::fmt::Display) -> Error {
 }
 
 impl ParquetFile {
-    /// Opens the file behind `state.at` rows. An error means that the file is no Parquet file of these columns.
+    /// Opens the file and skips `state.at` rows. Fails if it is not a Parquet file with these columns.
     pub(super) async fn open(opener: &Opener, state: FileOffset) -> Result<Self> {
         let mut reader = ObjectReader { store: opener.store.clone(), name: opener.name.clone(), size: state.size };
         let footer = AssertUnwindSafe(async { reader_metadata(&*reader.get_metadata(None).await?) }).catch_unwind().await;
@@ -183,7 +183,7 @@ impl ParquetFile {
     }
 }
 
-/// Whether values of a type can have something at a path of field names.
+/// Whether a type can contain a path of field names.
 fn has_path(of: &arrow::datatypes::DataType, path: &str) -> bool {
     let arrow::datatypes::DataType::Struct(fields) = of else { return path.is_empty() || of.is_nested() };
     let names: Vec<&str> = fields.iter().map(|field| field.name().as_str()).collect();

@@ -1,4 +1,4 @@
-//! A Parquet footer as the reader needs it: with the faults of some writers mended, and with types that lose nothing.
+//! Normalizes a Parquet footer: repairs known writer bugs and selects lossless types.
 
 use arrow::datatypes::{DataType, FieldRef, Schema, TimeUnit};
 use eddyline_formats::convert::from_arrow::{EXTENSION, EXTENSIONS};
@@ -55,7 +55,7 @@ fn with_raw_intervals(of: &TypePtr) -> Result<TypePtr> {
     })
 }
 
-/// A field with what its leaves say. INT96 is read as microseconds: nanoseconds overflow outside the years 1677 to 2262.
+/// Retypes a field from its leaf columns. INT96 is read as microseconds: nanoseconds overflow outside the years 1677 to 2262.
 fn retyped(field: &FieldRef, leaves: &mut std::slice::Iter<'_, ColumnDescPtr>) -> FieldRef {
     let mut metadata = field.metadata().clone();
     let of = match field.data_type() {

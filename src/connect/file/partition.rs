@@ -14,7 +14,7 @@ use std::sync::Arc;
 const NULL: &str = "__HIVE_DEFAULT_PARTITION__";
 /// The longest name that file systems give a folder.
 const NAME_BYTES: usize = 255;
-/// Iceberg's transforms of times, and what each drops of `2024-02-29 13`.
+/// Iceberg's time transforms, and how many trailing characters each drops from `2024-02-29 13`.
 const TRANSFORMS: [(&str, usize); 4] = [("year", 9), ("month", 6), ("day", 3), ("hour", 0)];
 
 /// One level of folders.
@@ -26,7 +26,7 @@ pub(super) struct PartitionLevel {
     pub(super) dropped: Option<usize>,
 }
 
-/// `partition_by`: columns, or `day(column)` and its kin.
+/// Parses `partition_by`: columns, or transforms such as `day(column)`.
 pub(super) fn parse(text: &str, columns: &[ColumnDef]) -> Result<Vec<PartitionLevel>> {
     let level = |part: &str| {
         let call = part.strip_suffix(')').and_then(|call| call.split_once('('));
@@ -41,7 +41,7 @@ pub(super) fn parse(text: &str, columns: &[ColumnDef]) -> Result<Vec<PartitionLe
     text.split(',').map(|part| level(part.trim()).ok_or_else(wrong)).collect()
 }
 
-/// No value can leave its folder or look like another level.
+/// Escapes a value so that it cannot traverse directories or imitate another level.
 fn escape(text: &str, out: &mut String) {
     for byte in text.bytes() {
         match byte {
@@ -52,7 +52,7 @@ fn escape(text: &str, out: &mut String) {
     }
 }
 
-/// Gives the folders of a row, each with a slash behind it.
+/// Returns a function from a row to its partition path, with a trailing slash.
 pub(super) fn folders<'a>(levels: &'a [PartitionLevel], rows: &'a RecordBatch) -> impl Fn(usize) -> Result<String> + 'a {
     let texts: Vec<TextColumn<'a>> = levels.iter().map(|level| TextColumn::new(rows.column(level.column).as_ref())).collect();
     move |row| {
@@ -83,11 +83,11 @@ pub(super) fn folders<'a>(levels: &'a [PartitionLevel], rows: &'a RecordBatch) -
     }
 }
 
-/// The defaults of a file: a folder named after a column gives its value, where the file has none.
+/// Adds a file's partition values as defaults for the columns that it lacks.
 pub(super) fn with_folder_values(file: &str, columns: &[ColumnDef], defaults: &Defaults) -> Defaults {
     let mut all = defaults.clone();
     for folder in file.rsplit_once('/').map_or("", |(folders, _)| folders).split('/').filter(|folder| folder.contains('=')) {
-        // A plus sign is itself in a path.
+        // A plus sign is literal in a path.
         let folder = folder.replace('+', "%2B").replace('&', "%26");
         for (name, value) in form_urlencoded::parse(folder.as_bytes()) {
             if let Some(column) = columns.iter().find(|column| column.name.eq_ignore_ascii_case(&name)) {

@@ -1,14 +1,14 @@
-//! Where files are: a path or URL with wildcards, split into a store and a pattern of names in it.
+//! File locations: a path or URL with wildcards, split into an object store and a glob pattern.
 
 use eddyline_types::{Error, Result, SqlState};
 use std::collections::BTreeSet;
 
-/// A store and the names wanted in it.
+/// An object store and a pattern of object names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Place {
     /// URL of the store, opened for reading.
     pub(crate) store_url: String,
-    /// What stands before an object's name when it is shown, and in split names.
+    /// The prefix of object names in messages and split names.
     pub(crate) shown_prefix: String,
     /// Pattern of object names.
     pub(crate) pattern: Pattern,
@@ -18,21 +18,21 @@ pub(crate) struct Place {
 /// Names that start with a dot, and folders that start with `_`, are matched only by patterns that say so.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Pattern {
-    /// Without braces: one per combination.
+    /// The pattern after brace expansion.
     alternatives: Vec<Vec<char>>,
     /// The folder that all matches are in, with a trailing slash, or empty.
     pub(crate) folder: String,
-    /// Matches may be in folders below.
+    /// Whether subdirectories can match.
     pub(crate) recursive: bool,
     /// The one name that matches, if there are no wildcards.
     pub(crate) exact: Option<String>,
 }
 
-/// Combinations of braces beyond which a pattern is refused.
+/// The limit on brace expansion.
 const MAX_ALTERNATIVES: usize = 1000;
-/// Pairs of braces that a pattern may have: each is a step deeper.
+/// The limit on brace pairs, which bounds recursion.
 const MAX_BRACES: usize = 100;
-/// Characters that a pattern may have, as many as a path.
+/// The maximum pattern length, equal to that of a path.
 const MAX_PATTERN: usize = 4096;
 
 impl Place {
@@ -95,7 +95,7 @@ impl Pattern {
         Ok(Pattern { alternatives, folder: folder.to_owned(), recursive, exact })
     }
 
-    /// Whether it names something hidden, or a way up, below its folder.
+    /// Whether the part below its directory names a hidden file or `..`.
     pub(crate) fn names_hidden(&self) -> bool {
         self.alternatives.iter().any(|pattern| {
             let text: String = pattern.iter().filter(|c| **c != '\\').collect();
@@ -103,7 +103,6 @@ impl Pattern {
         })
     }
 
-    /// Whether the pattern takes a name.
     pub(crate) fn matches(&self, name: &str) -> bool {
         let name: Vec<char> = name.chars().collect();
         self.alternatives.iter().any(|p| Matcher { name: &name, failed: BTreeSet::new() }.matches(p, 0))
@@ -147,15 +146,15 @@ fn expand(pattern: &[char], out: &mut Vec<Vec<char>>) -> Result<()> {
     Ok(())
 }
 
-/// Tries a pattern on a name. What was found not to match behind a star is remembered, or many stars would cost a power of the name's length.
+/// Matches a pattern against a name. Failures after a star are memoized to avoid exponential time.
 struct Matcher<'a> {
     name: &'a [char],
-    /// Lengths of patterns that failed, each with the place in the name.
+    /// Failed pairs of remaining pattern length and position in the name.
     failed: BTreeSet<(usize, usize)>,
 }
 
 impl Matcher<'_> {
-    /// Whether the pattern takes the name from `at` on.
+    /// Whether the pattern matches the name from `at` on.
     fn matches(&mut self, pattern: &[char], at: usize) -> bool {
         let Some((&first, rest)) = pattern.split_first() else { return at == self.name.len() };
         let next = self.name.get(at).copied();
@@ -196,7 +195,7 @@ impl Matcher<'_> {
     }
 }
 
-/// Whether wildcards pass over the first part of a name. Writers keep unfinished files and manifests in folders such as `_temporary`;
+/// Whether wildcards skip a name's first component. Writers keep unfinished files and manifests in folders such as `_temporary`;
 /// `_column=value` is a partition.
 fn is_hidden(name: &[char]) -> bool {
     name.first() == Some(&'.') || name.first() == Some(&'_') && name.iter().find(|c| matches!(c, '/' | '=')) == Some(&'/')
@@ -204,7 +203,7 @@ fn is_hidden(name: &[char]) -> bool {
 
 type Class<'a> = (Vec<(char, char)>, bool, &'a [char]);
 
-/// The set after `[`: its ranges, whether it is negated, and the pattern behind it.
+/// Parses the class after `[`: its ranges, whether it is negated, and the rest of the pattern.
 fn class(pattern: &[char]) -> Option<Class<'_>> {
     let negated = matches!(pattern.first(), Some('!' | '^'));
     let mut i = usize::from(negated);

@@ -1,4 +1,4 @@
-//! Which file next: lists the folder, picks up new and grown files in the order of their names, reads one at a time.
+//! File discovery: lists the directory, and reads new and grown files one at a time in name order.
 
 use super::fetch::{SourceStore, patiently};
 use super::offset::FileOffset;
@@ -19,16 +19,16 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// An unterminated last line counts after so many times `settle`: a writer that pauses there would leave a cut value.
+/// An unterminated last line is accepted after this multiple of `settle`: a writer that paused mid-line would leave a truncated value.
 const TAIL_SETTLES: u32 = 10;
-/// How often a reader that waits looks whether its store is away.
+/// How often a waiting reader checks for a store outage.
 const OUTAGE_CHECK: Duration = Duration::from_secs(1);
 
 /// Reads the files that belong to one shard.
 pub(crate) struct FileReader {
     store: SourceStore,
     defaults: Defaults,
-    /// Whether the last batch told of an outage.
+    /// Whether the last batch reported an outage.
     is_out: bool,
     spec: Arc<FileSpec>,
     columns: Arc<Vec<ColumnDef>>,
@@ -36,28 +36,28 @@ pub(crate) struct FileReader {
     count: u32,
     /// Files read or begun, by split name.
     states: BTreeMap<String, FileOffset>,
-    /// Size and age of files when they were looked at last, and since when they are so: that tells files still being written.
+    /// Each file's last listed metadata and when that was first seen, to detect files still being written.
     seen: BTreeMap<String, (ObjectInfo, Instant)>,
-    /// Links that lead where sources may not read, and have their error record. They are read once they lead elsewhere.
+    /// Links to forbidden files that have been reported. They are read once their target changes.
     refused: BTreeSet<String>,
     queue: VecDeque<ObjectInfo>,
     opening: Pending<Result<Opened>>,
     current: Option<OpenFile>,
     listing: Pending<Result<Vec<ObjectInfo>>>,
     next_listing: Option<Instant>,
-    /// Files that were listed and are too young to be read.
+    /// Some listed files were modified too recently to be read.
     unsettled: bool,
-    /// The file of the last batch has more to give.
+    /// The last batch's file has more rows.
     is_unfinished: bool,
-    /// Batches tell what waits, and one follows every listing that finds nothing new.
+    /// If set, batches report the backlog, and every listing without new files emits a batch.
     has_watermark: bool,
-    /// Files of the first listing that are still too young to be read. Later ones hold no watermark back, or a steady writer always would.
+    /// Unsettled files from the first listing. Later files do not hold back the watermark, or a steady writer would stall it.
     settling: Vec<String>,
     missing_columns: MissingColumns,
 }
 
 impl FileReader {
-    /// A reader that goes on at the saved offsets.
+    /// Resumes at the saved offsets.
     pub(crate) fn new(source: &ConnectorSpec, ReaderStart { index, count, offsets, defaults, access, .. }: ReaderStart) -> Result<Self> {
         let spec = FileSpec::parse(source)?;
         let store = SourceStore::open(&spec.place.store_url, &access)?;
@@ -124,7 +124,7 @@ impl FileReader {
         }
     }
 
-    /// By its own time, or by ours if the store's clock is ahead.
+    /// Uses the modification time, or the local clock if the store's clock is ahead.
     fn is_unchanged_for(&self, info: &ObjectInfo, time: Duration) -> bool {
         let is_old = info.modified_ms == 0 || u128::from(clock::unix_millis().saturating_sub(info.modified_ms)) >= time.as_millis();
         is_old || self.seen.get(&info.name).is_some_and(|(_, since)| since.elapsed() >= time)
@@ -150,7 +150,7 @@ impl FileReader {
         Ok(batch)
     }
 
-    /// Opens the first file of the queue; a batch if it turns out that it cannot be read.
+    /// Opens the first queued file. Returns a batch with the error if it is unreadable.
     async fn open_next(&mut self) -> Result<Option<SourceBatch>> {
         let Some(info) = self.queue.front() else { return Ok(None) };
         let split = self.spec.place.shown(&info.name);
@@ -193,7 +193,7 @@ impl FileReader {
         }
     }
 
-    /// Waits for the next listing and takes it in. Files that wait to settle are looked at again soon.
+    /// Awaits and processes the next listing. Unsettled files shorten the poll interval.
     async fn look_again(&mut self) -> Result<()> {
         if let Some(at) = self.next_listing {
             clock::sleep_until(at).await;
@@ -212,7 +212,7 @@ impl FileReader {
     }
 }
 
-/// The objects that the pattern takes, by name.
+/// The matching objects, sorted by name.
 async fn list(objects: &Objects, place: &Place) -> Result<Vec<ObjectInfo>> {
     let pattern = &place.pattern;
     if let Some(name) = &pattern.exact {
@@ -263,7 +263,7 @@ impl FileReader {
         }
     }
 
-    /// A file that waits may hold any time. One new file is enough to say so; files that have grown have watermarks of their own.
+    /// Reports the backlog, since an unread file may contain any event time. One new file suffices; grown files have their own watermarks.
     fn with_backlog(&self, batch: SourceBatch) -> SourceBatch {
         if !self.has_watermark {
             return batch;

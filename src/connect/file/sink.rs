@@ -1,8 +1,8 @@
-//! Changes into files, exactly once.
+//! The exactly-once file sink.
 //!
-//! Before a batch is written, a manifest that is named after its first position claims its range. The manifest is created only if it is
-//! absent, and names and contents of the files follow from it. So whoever repeats the batch, after a crash or beside a writer that is still
-//! alive, writes the same files. A second object marks the batch as complete. No data file is ever replaced or deleted.
+//! Before a batch is written, a manifest named after its first position claims its range. The manifest is created only if absent, and
+//! determines the files' names and contents. A repeat of the batch, after a crash or by a concurrent writer, therefore writes the same
+//! files. A second object marks the batch as complete. Data files are never replaced or deleted.
 
 use super::partition;
 use super::sink_spec::FileSinkSpec;
@@ -19,11 +19,11 @@ use futures::{StreamExt, TryStreamExt};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Below the sink's folder. Readers of data sets skip names that start with an underscore.
+/// The manifest directory, inside the sink's. Data set readers skip names that start with an underscore.
 pub(super) const MANIFESTS: &str = "_eddyline/";
-/// Ends the name of the object that marks a batch as complete.
+/// The suffix of a batch's completion marker.
 const DONE: &str = ".done";
-/// Files that are written at once.
+/// Concurrent uploads.
 const UPLOADS: usize = 4;
 
 /// Stored as JSON.
@@ -33,11 +33,11 @@ struct Manifest {
     end: i64,
     /// Milliseconds since 1970.
     created_ms: i64,
-    /// Of the first and the last row: another history of the same sink, as after a restore, has others.
+    /// A hash of the first and last row. It detects a diverged history, as after a restore.
     digest: u64,
 }
 
-/// See the module's documentation.
+/// Writes each batch as a manifest, data files and a completion marker.
 pub(crate) struct FileWriter {
     spec: FileSinkSpec,
     name: String,
@@ -64,12 +64,12 @@ impl FileWriter {
         format!("{}{start:020}", self.folder())
     }
 
-    /// Manifests and marks, oldest first.
+    /// Manifests and completion markers, oldest first.
     async fn list(&self) -> Result<Vec<String>> {
         Ok(self.objects.list_folder(&self.folder()).await?.into_iter().map(|info| info.name).collect())
     }
 
-    /// Makes a range this batch's, and returns the objects of older ones.
+    /// Claims a range for this batch. Returns the manifests and markers of older batches.
     async fn claim(&self, manifest: &Manifest) -> Result<Vec<String>> {
         let name = self.manifest_name(manifest.start);
         let text = serde_json::to_vec(manifest).map_err(|error| Error::internal(format!("a manifest cannot be written: {error}")))?;
@@ -175,7 +175,7 @@ impl SinkWriter for FileWriter {
         self.put_files(repeated.as_ref().unwrap_or(&new), &changes.rows, folders, repeated.is_some()).await?;
         self.objects.put(&format!("{}{DONE}", self.manifest_name(start)), "done".into()).await?;
         for name in older {
-            // Only space is at stake, and the next batch tries again.
+            // A failure only wastes space, and the next batch retries.
             self.objects.delete(&name).await.ok();
         }
         Ok(Written::All)

@@ -12,7 +12,7 @@ use eddyline_protocol::ConnectorSpec;
 use eddyline_types::{Error, Result, SqlState};
 use std::time::Duration;
 
-/// RisingWave's options, and those of a store's URL.
+/// RisingWave's option names, and the corresponding URL parameters.
 const S3_OPTIONS: [(&str, &str); 4] = [
     ("s3.region_name", "region"),
     ("s3.endpoint_url", "endpoint"),
@@ -23,11 +23,11 @@ const S3_OPTIONS: [(&str, &str); 4] = [
 /// The settings of a sink.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct FileSinkSpec {
-    /// Of the folder.
+    /// The URL of the output directory.
     pub(super) url: String,
     pub(super) output: FileOutput,
     pub(super) levels: Vec<PartitionLevel>,
-    /// Folders named by the time of writing, as for `strftime`; empty, or with a slash behind them.
+    /// A `strftime` pattern for directories by write time; empty or with a trailing slash.
     pub(super) prefix: String,
     pub(super) max_rows: usize,
     pub(super) rollover: Duration,
@@ -51,8 +51,8 @@ fn path(spec: &ConnectorSpec, options: &mut Options<'_>) -> Result<String> {
     })
 }
 
-/// The files that a source or sink reaches.
-pub(crate) fn place(spec: &ConnectorSpec) -> Result<Place> {
+/// The location of a source's or sink's files.
+pub(crate) fn file_location(spec: &ConnectorSpec) -> Result<Place> {
     Place::parse(&path(spec, &mut Options::new(&spec.options))?)
 }
 
@@ -86,7 +86,7 @@ impl FileSinkSpec {
         Ok(FileSinkSpec { url, output, levels, prefix, max_rows, rollover })
     }
 
-    /// Whether files can be written there.
+    /// Checks that the directory is writable.
     pub(crate) async fn reach(&self) -> Result<()> {
         let (objects, name) =
             (Objects::open(&self.url)?, format!("{}probe-{:016x}", super::sink::MANIFESTS, eddyline_env::random::next_u64()));

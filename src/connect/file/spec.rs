@@ -10,9 +10,9 @@ use eddyline_protocol::ConnectorSpec;
 use eddyline_types::{Error, Result, SqlState};
 use std::time::Duration;
 
-/// What any file may grow to when it is decompressed.
+/// The decompressed size allowed for any file.
 const LEAST_LIMIT_BYTES: u64 = 256 << 20;
-/// A larger one may grow so many times.
+/// The maximum compression ratio above that size.
 const LIMIT_RATIO: u64 = 200;
 
 /// How the bytes of a file become rows.
@@ -38,7 +38,7 @@ pub(crate) enum Mode {
 pub(crate) struct FileSpec {
     pub(crate) place: Place,
     pub(crate) encoding: FileEncoding,
-    /// Of text files without a byte order mark.
+    /// The character set of text files without a byte order mark.
     pub(crate) charset: Option<&'static Charset>,
     pub(crate) mode: Mode,
     /// Time between two listings.
@@ -92,7 +92,7 @@ impl FileSpec {
         Ok(FileSpec { place, encoding, charset, mode, poll_interval, settle, bounded, max_record_bytes, max_decompressed_bytes })
     }
 
-    /// What so many compressed bytes may grow to.
+    /// The maximum decompressed size for a compressed size.
     pub(crate) fn decompression_limit(&self, bytes: u64) -> u64 {
         self.max_decompressed_bytes.unwrap_or(bytes.saturating_mul(LIMIT_RATIO).max(LEAST_LIMIT_BYTES)).min(u64::MAX - 1)
     }

@@ -1,4 +1,4 @@
-//! Reads one file of lines: fetches ranges ahead, finds records, decodes them, keeps byte and line.
+//! Reads one CSV or JSON file: prefetches ranges, splits and decodes records, and tracks byte and line.
 //!
 //! Invariant: which rows and errors a record gives depends only on the bytes from its start, never on how the bytes were
 //! cut into ranges or batches; so a reader that resumes at a saved offset gives what the first one would have given.
@@ -17,7 +17,7 @@ use eddyline_protocol::ErrorRecord;
 use eddyline_protocol::report::MAX_RECORDS_PER_EPOCH;
 use eddyline_types::{Error, Result, SqlState};
 
-/// Bytes of input after which a batch ends though rows are wanted.
+/// Maximum input bytes per batch.
 const BATCH_BYTES: usize = 8 << 20;
 
 /// How records are found and decoded.
@@ -26,22 +26,22 @@ pub(crate) enum Lines {
     Json(JsonReader, Layout),
 }
 
-/// What an unterminated last line is.
+/// How an unterminated last line is treated.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Tail {
-    /// A record.
+    /// As a record.
     Final,
-    /// Not yet one, in a file that is tailed.
+    /// As incomplete, in a file that is tailed.
     Growing,
-    /// Perhaps the place where its writer pauses. The file is opened again until that is ruled out.
+    /// As possibly incomplete: the writer may have paused. The file is reopened until it settles.
     Doubtful,
 }
 
 /// A file being read.
 pub(crate) struct TextFile {
-    /// With the request, while one is running.
+    /// `None` while a running request owns it.
     content: Option<Content>,
-    /// Of the whole text.
+    /// The size of the whole text.
     size: u64,
     split: String,
     lines: Lines,
@@ -57,7 +57,7 @@ pub(crate) struct TextFile {
     position: usize,
     fetched: u64,
     pending: Pending<(Content, Result<Result<Bytes>>)>,
-    /// In the middle of a record that is too long: its first bytes.
+    /// The first bytes of an oversized record that is being skipped.
     skipping: Option<Vec<u8>>,
 }
 
@@ -72,7 +72,7 @@ enum Stop {
 
 /// What [`TextFile::new`] needs.
 pub(super) struct Opening {
-    /// The text behind `known`.
+    /// The text after `known`.
     pub(super) content: Content,
     pub(super) size: u64,
     pub(super) split: String,
@@ -83,7 +83,7 @@ pub(super) struct Opening {
     pub(super) tail: Tail,
     pub(super) max_record_bytes: usize,
     pub(super) state: FileOffset,
-    /// The text from `state.at` on that is known already.
+    /// The text from `state.at` on that is already fetched.
     pub(super) known: Vec<u8>,
 }
 
@@ -150,7 +150,7 @@ impl TextFile {
         Ok(None)
     }
 
-    /// The warnings about columns that no field of the last batch fills. A CSV file's header has told them already.
+    /// Warnings for columns that no field of the last batch fills. For CSV they were already raised from the header.
     pub(super) fn missing_columns(&mut self, missing: &mut MissingColumns) -> Vec<ErrorRecord> {
         match self.lines {
             Lines::Json(..) => missing.observe(&mut self.columns, || Some(serde_json::json!({ "file": self.split }).to_string())),
@@ -198,7 +198,7 @@ impl TextFile {
         }
     }
 
-    /// Moves behind a record. Its rows and errors are complete.
+    /// Advances past a record whose rows and errors are complete.
     fn consume(&mut self, bytes: usize, lines: u64) {
         self.position += bytes;
         self.state.at = self.buffer_at + self.position as u64;
@@ -208,7 +208,7 @@ impl TextFile {
     fn reject(&mut self, (error, column): Problem, bytes: usize) {
         let mut position = serde_json::json!({ "file": self.split, "line": self.state.line });
         if let Lines::Json(_, Layout::Values) = self.lines {
-            // One line can hold them all.
+            // All records may be on one line.
             position["byte"] = self.state.at.into();
         }
         let is_charset = error.sqlstate().0 == "22021" && error.hint().is_none() && !error.message().contains("0x00");
@@ -222,7 +222,7 @@ impl TextFile {
 
     /// Decodes the record at the position; false: it does not end in the buffer.
     fn record(&mut self, last: bool) -> bool {
-        // Only so many bytes are looked at, wherever the buffer ends: the outcome must not depend on that.
+        // The window is independent of where the buffer ends, which keeps the result deterministic.
         let room = self.buffer.len() - self.position;
         let window = room.min(self.max_record_bytes);
         let (last, at_limit) = (last && window == room, window == self.max_record_bytes);
@@ -235,7 +235,7 @@ impl TextFile {
                 Split::Record { len, lines } => Some((len, lines, self.columns.append(|row| decoder.fill(text, row)))),
             },
             Lines::Json(reader, Layout::Lines(newline)) => {
-                // An object that is complete cannot have been cut.
+                // A complete object cannot be truncated.
                 let is_at_end = self.tail == Tail::Doubtful && self.fetched >= self.size && window == room;
                 let is_complete = || is_at_end && json::text(text).is_ok_and(|text| matches!(Datum::parse_json(text), Ok(Datum::Json(_))));
                 let len = memchr::memchr(*newline, text).map(|end| end + 1).or_else(|| (last || is_complete()).then_some(window));
@@ -265,11 +265,11 @@ impl TextFile {
         true
     }
 
-    /// A record longer than the limit: its first line is given up (an open quote may have swallowed good lines).
+    /// Skips only the first line of an oversized record: an unclosed quote may span valid lines.
     fn overlong(&mut self, window: usize) {
         let text = &self.buffer[self.position..self.position + window];
         if let Lines::Json(_, Layout::Values) = self.lines {
-            // What follows inside the value could be taken for records.
+            // Nested values could be mistaken for records.
             self.reject(of_record(self.too_long().context("the rest of the file is not read")), window);
             (self.state, self.fetched, self.position) = (std::mem::take(&mut self.state).abandon(), self.size, self.buffer.len());
             self.tail = Tail::Final;
@@ -287,8 +287,8 @@ impl TextFile {
         }
     }
 
-    /// Goes on to the end of the line that is too long; false: it does not end in the buffer.
-    /// The offset stays at the line's start until then, so a restart meets it again as a whole.
+    /// Skips to the end of an oversized line. Returns `false` if it does not end in the buffer.
+    /// The offset stays at the line's start until then, so a restart sees the whole line again.
     fn skip(&mut self, last: bool) -> bool {
         let rest = &self.buffer[self.position..];
         let end = memchr::memchr(self.newline(), rest).map(|n| n + 1);

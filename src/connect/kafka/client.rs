@@ -1,4 +1,4 @@
-//! The clients: librdkafka with our settings. They keep connecting for as long as they live, and tell their reasons to a context.
+//! librdkafka clients and their settings. They reconnect indefinitely and report errors to a context.
 
 use super::Connection;
 use crate::Offsets;
@@ -15,24 +15,24 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Keeps what the client said last about its troubles.
+/// Collects a client's errors, end offsets and delivery failures.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Reasons(Arc<Mutex<Last>>);
 
 #[derive(Debug, Default)]
 struct Last {
     reason: Option<String>,
-    /// How often there was trouble.
+    /// The number of errors so far.
     count: u64,
-    /// When one was logged.
+    /// When an error was last logged.
     logged: Option<Instant>,
-    /// Where partitions end.
+    /// End offsets by partition.
     ends: BTreeMap<i32, i64>,
-    /// The first message that was not taken.
+    /// The first delivery failure.
     undelivered: Option<KafkaError>,
 }
 
-/// The client tries many times a second, and reports each.
+/// Limits logging: the client reports every retry, many times a second.
 const LOG_EVERY: Duration = Duration::from_secs(10);
 
 impl ClientContext for Reasons {
@@ -53,7 +53,7 @@ impl ClientContext for Reasons {
             last.logged = Some(clock::now());
             tracing::warn!(%error, "kafka: {}", crate::redact::for_log(&reason));
         }
-        // That all brokers are down follows from what was said of the last one.
+        // "All brokers are down" is less specific than the last broker's error.
         if last.reason.is_none() || !reason.contains("brokers are down") {
             last.reason = Some(reason.to_owned());
         }
@@ -61,22 +61,22 @@ impl ClientContext for Reasons {
 }
 
 impl Reasons {
-    /// What was said last.
+    /// The last error.
     pub(crate) fn last(&self) -> Option<String> {
         self.0.lock().reason.clone()
     }
 
-    /// How often the client had trouble.
+    /// The number of errors so far.
     pub(crate) fn count(&self) -> u64 {
         self.0.lock().count
     }
 
-    /// Where partitions end, as far as it is known.
+    /// The known end offsets.
     pub(crate) fn ends(&self) -> Offsets {
         self.0.lock().ends.iter().map(|(partition, end)| (partition.to_string(), end.to_string())).collect()
     }
 
-    /// Why a message was not taken, since the last call.
+    /// The first delivery failure since the last call.
     pub(crate) fn undelivered(&self) -> Option<KafkaError> {
         self.0.lock().undelivered.take()
     }
@@ -103,10 +103,10 @@ impl ProducerContext for Reasons {
     }
 }
 
-/// A consumer that is told what to read.
+/// A consumer with manually assigned partitions.
 pub(crate) type Consumer = StreamConsumer<Reasons>;
 
-/// Waits until the client has had trouble for so long, and says which. It reports only to who asks for messages.
+/// Returns the client's error once it has lasted for the given time. The client reports errors only while it is polled.
 pub(crate) async fn trouble(consumer: &Consumer, patience: Duration) -> Error {
     let deadline = clock::now() + patience;
     loop {
@@ -118,7 +118,7 @@ pub(crate) async fn trouble(consumer: &Consumer, patience: Duration) -> Error {
     }
 }
 
-/// Settings of a client, checked one by one; those of the connection count more than ours.
+/// Builds and validates a client configuration. The connection's settings override `ours`.
 pub(crate) fn settings(connection: &Connection, ours: &[(&str, &str)]) -> Result<ClientConfig> {
     let mut config = ClientConfig::new();
     config
@@ -144,21 +144,21 @@ pub(crate) const CONSUMER: [(&str, &str); 8] = [
     ("group.id", "eddyline"),
     ("enable.auto.commit", "false"),
     ("enable.auto.offset.store", "false"),
-    // An offset that is not there is our business: nothing is skipped in silence.
+    // The reader handles out-of-range offsets itself, so nothing is skipped silently.
     ("auto.offset.reset", "error"),
     ("isolation.level", "read_committed"),
     ("enable.partition.eof", "false"),
     ("queued.max.messages.kbytes", "32768"),
-    // Some brokers answer with more than they are asked for, and would never be read on.
+    // Some brokers return more than requested, which would stall the consumer.
     ("receive.message.max.bytes", "2000000000"),
 ];
 
-/// What a client says when it cannot be made.
+/// The error for a client that cannot be created.
 pub(crate) fn refused(error: KafkaError) -> Error {
     Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("no Kafka client can be made with these options: {error}"))
 }
 
-/// A consumer without partitions. To be called where a runtime is.
+/// A consumer without partitions. Requires a Tokio runtime.
 pub(crate) fn consumer(connection: &Connection, group: Option<&str>) -> Result<Consumer> {
     let mut config = settings(connection, &CONSUMER)?;
     config.set("statistics.interval.ms", "2000");

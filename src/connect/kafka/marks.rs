@@ -1,20 +1,19 @@
-//! Marks of messages that were read, by which a partition's log is recognised later. Offsets alone cannot tell a recreated topic.
+//! Fingerprints of consumed messages, which identify a partition's log. Offsets alone cannot detect a recreated topic.
 //!
-//! They are stored among the offsets as notes with negative numbers for names and numbers for values, which release b363a0d ignores.
+//! They are stored among the offsets as notes with negative numeric names and numeric values, which release b363a0d ignores.
 
 use crate::{Offsets, is_split_of};
 use rdkafka::Message;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Notes of each partition.
+/// Notes per partition.
 const NOTES: i64 = 4;
 
-/// One message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Mark {
-    /// The low half of its offset.
+    /// The low 32 bits of the offset.
     offset: u32,
-    /// Of its time and value.
+    /// A hash of the timestamp and value.
     hash: u32,
 }
 
@@ -24,7 +23,7 @@ impl Mark {
         Mark { offset: message.offset() as u32, hash: hash as u32 }
     }
 
-    /// Its offset, which is the nearest one before a position that fits.
+    /// The full offset: the closest one before `position` with the same low bits.
     pub(super) fn offset(self, position: i64) -> i64 {
         position - 1 - i64::from(((position - 1) as u32).wrapping_sub(self.offset))
     }
@@ -34,7 +33,7 @@ impl Mark {
     }
 }
 
-/// What is known of a partition's log.
+/// The fingerprints that identify a partition's log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Marks {
     /// The first message that was read.
@@ -47,7 +46,7 @@ fn name(partition: i32, note: i64) -> String {
     (-1 - i64::from(partition) * NOTES - note).to_string()
 }
 
-/// The note that a shard without partitions leaves, so that it knows later ones to be new.
+/// The note written by a shard without partitions, so that it recognizes later partitions as new.
 pub(super) fn begun(shard: u32) -> (String, String) {
     (name(shard as i32, 3), "0".to_owned())
 }

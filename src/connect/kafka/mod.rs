@@ -1,8 +1,10 @@
-//! Kafka topics and those of brokers that speak its protocol.
+//! The source and sink for Kafka and compatible brokers.
 //!
-//! A partition is a split; its offset is state of the source, written in the epoch of the rows that it stands for, so no consumer group is needed and each message
-//! is read exactly once. Reading order: this file (options), [`client`] (librdkafka's settings and reasons), [`marks`] (what tells one log from another),
-//! [`partitions`] (where each partition is read from), [`rows`] (messages to rows), [`reader`], [`sink`].
+//! Each partition is a split. Its offset is source state, committed in the same epoch as its rows, so each message is read exactly
+//! once without a consumer group.
+//!
+//! Reading order: this file (options), [`client`] (librdkafka), `fingerprints` (log identity), [`partitions`] (start offsets),
+//! [`rows`] (decoding), [`reader`], [`sink`].
 
 mod client;
 mod marks;
@@ -28,7 +30,7 @@ use std::time::Duration;
 /// A reader that shares its work with others of the same source.
 pub(crate) fn shared(spec: &ConnectorSpec, start: ReaderStart) -> Result<SharedReader> {
     let (source, index, count) = (spec.clone(), start.index, start.count);
-    // Offsets of other shards are not this one's, but they show that the source has begun.
+    // Offsets of other shards show that the source has already started.
     let has_begun = !start.offsets.is_empty();
     let own = start.offsets.clone().into_iter().filter(|(split, _)| marks::is_own(split, index, count)).collect();
     let open = move |offsets: &Offsets| {
@@ -65,15 +67,15 @@ pub(crate) enum Part {
 pub(crate) struct KafkaSpec {
     pub(crate) topic: String,
     pub(crate) start: Start,
-    /// Columns that hold something of a message besides its value.
+    /// The INCLUDE columns.
     pub(crate) include: Vec<(usize, Part)>,
     pub(crate) format: MessageFormat,
-    /// The consumer group that is told how far the source is.
+    /// The consumer group that offsets are committed to, for monitoring.
     pub(crate) group: Option<String>,
     pub(crate) connection: Connection,
 }
 
-/// How brokers are reached: settings of the client, by librdkafka's names.
+/// Broker connection settings, by librdkafka's names.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Connection(BTreeMap<String, String>);
 
@@ -128,7 +130,7 @@ impl KafkaSpec {
         options.finish("connector \"kafka\"")?;
         let format = MessageFormat::parse(spec, spec.columns.len() - include.len())?;
         let spec = KafkaSpec { topic, start, include, format, group, connection };
-        // Wrong values and combinations are the client's to find.
+        // librdkafka validates values and their combinations.
         client::settings(&spec.connection, &client::CONSUMER)?;
         Ok(spec)
     }
@@ -160,10 +162,10 @@ fn start(options: &mut Options<'_>) -> Result<Start> {
     }
 }
 
-/// Whether the brokers answer and have the topic.
+/// Checks that the brokers respond and the topic exists.
 pub(crate) async fn reach(source: ConnectorSpec) -> Result<()> {
     let spec = KafkaSpec::parse(&source)?;
-    // A schema file that cannot be used is the statement's error.
+    // An invalid schema file must fail the statement.
     spec.format.decoder(eddyline_formats::Columns::new(&source.columns, &Default::default()))?;
     let consumer = Arc::new(client::consumer(&spec.connection, None)?);
     let asking = consumer.clone();
@@ -174,5 +176,5 @@ pub(crate) async fn reach(source: ConnectorSpec) -> Result<()> {
     }
 }
 
-/// How long a client may report trouble before nobody waits for it any more.
+/// How long a connection check tolerates client errors.
 const PATIENCE: Duration = Duration::from_secs(3);

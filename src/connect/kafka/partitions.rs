@@ -1,4 +1,4 @@
-//! Which partitions a topic has, and where each is read from. These calls block.
+//! Partition discovery and start offsets. These calls block.
 
 use super::client::{CONSUMER, Consumer, Reasons, refused, settings};
 use super::marks::{Mark, Marks};
@@ -20,9 +20,9 @@ const TIMEOUT: Duration = Duration::from_secs(8);
 pub(crate) struct Place {
     pub(crate) partition: i32,
     pub(crate) offset: i64,
-    /// Why that is not where it should go on.
+    /// Why the offset differs from the saved one.
     pub(crate) gap: Option<String>,
-    /// Those that still hold.
+    /// The fingerprints that are still valid.
     pub(super) marks: Marks,
 }
 
@@ -47,12 +47,12 @@ pub(super) struct Saved {
     pub(super) marks: Marks,
 }
 
-/// What the brokers say of a partition that was read before.
+/// The brokers' current state of a previously read partition.
 #[derive(Clone, Copy, Debug)]
 struct Evidence {
     low: i64,
     high: i64,
-    /// Whether the marked messages are still the same; `None`: unknown.
+    /// Whether the fingerprinted messages are unchanged; `None` if unknown.
     first: Option<bool>,
     last: Option<bool>,
 }
@@ -64,7 +64,7 @@ enum Verdict {
     Expired,
     /// The end of the log was lost, as after an unclean leader election.
     Truncated,
-    /// It is another log.
+    /// The topic was recreated.
     Replaced,
 }
 
@@ -79,7 +79,7 @@ fn verdict(saved: i64, Evidence { low, high, first, last }: Evidence) -> Verdict
     }
 }
 
-/// Where partitions are read from: those with an offset go on there, if their log is still the same.
+/// Chooses start offsets. A partition resumes at its saved offset if its log is unchanged.
 pub(super) fn places(consumer: &Consumer, spec: &KafkaSpec, wanted: &[(i32, Option<Saved>)], start: &Start) -> Result<Vec<Place>> {
     let failed = |e| consumer.context().unavailable("Kafka does not tell its offsets", &e);
     let ends =
@@ -109,7 +109,7 @@ pub(super) fn places(consumer: &Consumer, spec: &KafkaSpec, wanted: &[(i32, Opti
                         place(low, Some(format!("the topic was recreated after offset {offset} was reached: it is read from the start")))
                     }
                     Verdict::Truncated => {
-                        // What is newer than the last message that was read has come since.
+                        // Messages newer than the last consumed one were written after the truncation.
                         let next =
                             marks.last.map_or(Ok(high), |(_, millis)| from_time(partition, millis.max(0) + 1))?.min(offset).min(high);
                         let gap =
@@ -131,7 +131,7 @@ pub(super) fn places(consumer: &Consumer, spec: &KafkaSpec, wanted: &[(i32, Opti
     Ok(places)
 }
 
-/// Whether marked messages are still the same, by partition. Those that retention or compaction has removed are left out.
+/// Whether the fingerprinted messages are unchanged, by partition. Omits messages removed by retention or compaction.
 fn compare(
     spec: &KafkaSpec,
     ends: &BTreeMap<i32, (i64, i64)>,

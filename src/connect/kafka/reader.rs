@@ -1,7 +1,7 @@
 //! Reads the partitions that belong to one shard.
 //!
-//! The client fetches ahead on threads of its own; what has arrived is decoded in one go. Partitions are looked up when reading starts, every few seconds, and when the
-//! client reports trouble: then each goes on at its offset, or where the topic begins now, with an error record that says what is missing.
+//! The client prefetches on its own threads, and queued messages are decoded in bulk. Partitions are discovered at startup, every few
+//! seconds, and after a client error. Each resumes at its offset, or at the log's current start with an error record for the gap.
 
 use super::client::{Consumer, consumer};
 use super::marks::{self, Mark, Marks};
@@ -28,17 +28,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Time between two looks for new partitions.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
-/// Time until the next try when brokers are away, and between two reports of an idle reader.
+/// The retry delay while brokers are unavailable, and the interval between an idle reader's reports.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
-/// Bytes of messages after which a batch ends though rows are wanted.
+/// Maximum message bytes per batch.
 const BATCH_BYTES: usize = 8 << 20;
 
-/// More messages than the client fetches ahead: after these, the ends that it knows are newer than any pause.
+/// Exceeds the client's prefetch queue: after this many messages, its end offsets are newer than any pause.
 const TURNOVER_ROWS: usize = 1_000_000;
 
-/// See the module's documentation.
+/// One shard's Kafka consumer and its offsets.
 pub(crate) struct KafkaReader {
     spec: Arc<KafkaSpec>,
     index: u32,
@@ -47,31 +46,31 @@ pub(crate) struct KafkaReader {
     consumer: Option<Arc<Consumer>>,
     /// The next offset of each partition.
     positions: BTreeMap<i32, Saved>,
-    /// Partitions that the client reads, and the offsets that were given in a batch.
+    /// The assigned partitions, with their last emitted offsets.
     assigned: BTreeMap<i32, i64>,
     changed: Offsets,
-    /// Gives the number of partitions too.
+    /// Returns the topic's partition count and the start offsets.
     looking: Pending<Result<(usize, Vec<Place>)>>,
     is_looking: bool,
     has_looked: bool,
     look_at: Instant,
-    /// The source has been read before: a partition without an offset is new, and wanted from its beginning.
+    /// The source has run before: a partition without an offset is new and is read from its beginning.
     has_begun: bool,
-    /// Nothing from here on is taken.
+    /// Exclusive stop offsets.
     bound: BTreeMap<i32, i64>,
     /// A message that waits for its schema.
     held: Option<(OwnedMessage, u32)>,
     outage: Option<String>,
-    /// The ends and the outage of the last batch.
+    /// The end offsets and outage reported in the last batch.
     told: (Offsets, Option<String>),
-    /// For a source with a watermark: the partitions of the rows that are not yet given.
+    /// For a source with a watermark: the partitions of the buffered rows.
     runs: Option<Vec<(i32, usize)>>,
-    /// Rows since the client's queue was last found empty. `None`: it was, just now.
+    /// Rows since the client's queue was last empty; `None` if it was just drained.
     undrained: Option<usize>,
 }
 
 impl KafkaReader {
-    /// A reader that goes on at the saved offsets. It connects when it is read.
+    /// Resumes at the saved offsets. Connects on the first read.
     pub(crate) fn new(source: &ConnectorSpec, start: &ReaderStart, has_begun: bool) -> Result<Self> {
         let spec = Arc::new(KafkaSpec::parse(source)?);
         let mut positions = BTreeMap::new();
@@ -112,7 +111,7 @@ impl KafkaReader {
         Ok(made)
     }
 
-    /// Asks for partitions and where they are read from: those that are not assigned.
+    /// Starts discovering unassigned partitions and their start offsets.
     fn look(&mut self) -> Result<()> {
         let (consumer, spec, index, count) = (self.consumer()?, self.spec.clone(), self.index, self.count);
         let (positions, assigned) = (self.positions.clone(), self.assigned.clone());
@@ -132,14 +131,14 @@ impl KafkaReader {
         Ok(())
     }
 
-    /// Reads from places that were found. Their offsets are worth a batch: a restart must not choose them anew.
+    /// Assigns discovered partitions. Their offsets are emitted in a batch, so that a restart does not choose them again.
     fn take_up(&mut self, found: Result<(usize, Vec<Place>)>) -> Result<()> {
         self.is_looking = false;
         self.outage = found.as_ref().err().map(Error::to_string);
         self.look_at = clock::now() + if found.is_ok() { LOOK_EVERY } else { RETRY_AFTER };
         let Ok((partitions, found)) = found else {
             tracing::warn!(topic = self.spec.topic, error = self.outage.as_ref().map(|e| crate::redact::for_log(e)), "kafka: trying again");
-            // A topic that is gone may come back as another one.
+            // A deleted topic may be recreated with a different log.
             return self.start_over();
         };
         (self.rows.is_ordered, self.has_looked) = (partitions == 1, true);
@@ -164,9 +163,9 @@ impl KafkaReader {
         Ok(())
     }
 
-    /// The client cannot read on somewhere: all partitions are placed anew.
+    /// Unassigns all partitions, so that their start offsets are chosen again.
     fn start_over(&mut self) -> Result<()> {
-        // What was taken counts, wherever reading goes on.
+        // Keep the progress so far, wherever reading resumes.
         self.note_progress();
         let mut list = TopicPartitionList::new();
         for partition in std::mem::take(&mut self.assigned).into_keys() {
@@ -180,7 +179,7 @@ impl KafkaReader {
         Ok(())
     }
 
-    /// Decodes a message, and notes whose rows it gave.
+    /// Decodes a message and records the partition of its rows.
     fn take(&mut self, message: &impl Message) -> Taken {
         let before = self.rows.decoder.columns.rows();
         let taken = self.rows.take(message);
@@ -209,7 +208,7 @@ impl KafkaReader {
         ReadProgress { runs, backlog, read_at: Some(clock::unix_micros()) }
     }
 
-    /// Moves a partition behind a message that was taken.
+    /// Advances a partition past a consumed message.
     fn pass(&mut self, message: &impl Message) {
         if let Some(saved) = self.positions.get_mut(&message.partition()) {
             let mark = Mark::of(message);
@@ -219,7 +218,7 @@ impl KafkaReader {
         }
     }
 
-    /// Decodes what has arrived. Nothing here waits, so a dropped call has taken no message.
+    /// Decodes the queued messages without awaiting, which keeps the caller cancel-safe.
     fn take_all<'c>(
         &mut self,
         first: KafkaResult<BorrowedMessage<'c>>,
@@ -227,7 +226,7 @@ impl KafkaReader {
         max_rows: usize,
     ) -> Result<()> {
         self.rows.forget_missing();
-        // Messages of a partition come together: only the first and the last one of each run are marked.
+        // Messages arrive in runs per partition. Only the first and last of each run are fingerprinted.
         let (mut next, mut bytes, mut newest, mut failure) = (Some(first), 0, None::<BorrowedMessage<'c>>, None);
         while let Some(message) = next {
             let mut is_full = false;
@@ -245,7 +244,7 @@ impl KafkaReader {
                     }
                     newest = Some(message);
                 }
-                // The client connects again by itself, and has kept its place.
+                // The client reconnects automatically and keeps its position.
                 Err(error) if is_passing(&error) => self.note_outage(&error),
                 Err(error) => (failure, is_full) = (Some(error), true),
             }
@@ -266,12 +265,12 @@ impl KafkaReader {
         if error.rdkafka_error_code() == Some(RDKafkaErrorCode::AllBrokersDown) && self.outage.is_none() {
             self.outage =
                 self.consumer.as_ref().map(|consumer| consumer.context().unavailable("Kafka cannot be reached", error).to_string());
-            // A look that succeeds ends it.
+            // A successful discovery ends the outage.
             self.look_at = clock::now();
         }
     }
 
-    /// Asks for the schema of the message that is held back, and decodes it.
+    /// Fetches the schema of the held message, then decodes it.
     async fn learn(&mut self, id: u32) {
         if let Err(error) = self.rows.learn(id, self.outage.is_some()).await {
             tracing::warn!(topic = self.spec.topic, error = crate::redact::for_log(&error), "kafka: a schema is asked for again");
@@ -287,7 +286,7 @@ impl KafkaReader {
         self.note_progress();
     }
 
-    /// Moves behind the markers of transactions, which the client passes without giving a message. All that it gave was taken.
+    /// Advances past transaction markers, which the client skips silently. All delivered messages must have been consumed.
     fn pass_markers(&mut self, consumer: &Consumer) {
         for found in consumer.position().iter().flat_map(TopicPartitionList::elements) {
             let partition = found.partition();
@@ -295,7 +294,7 @@ impl KafkaReader {
             if let (Offset::Offset(offset), Some(saved)) = (found.offset(), self.positions.get_mut(&partition).filter(|_| is_known)) {
                 let end =
                     self.told.0[&partition.to_string()].parse().unwrap_or(0).min(self.bound.get(&partition).copied().unwrap_or(i64::MAX));
-                // Only up to the end: a position from before the partition was placed anew may be stale.
+                // Only up to the end offset: a position from before a reassignment may be stale.
                 if offset == end || self.bound.get(&partition) == Some(&end) && offset > end {
                     saved.offset = saved.offset.max(end);
                 }
@@ -327,7 +326,7 @@ impl KafkaReader {
     }
 }
 
-/// Whether an error is about a connection, not about what is read.
+/// Whether an error concerns the connection rather than the data.
 fn is_passing(error: &KafkaError) -> bool {
     use RDKafkaErrorCode::{AllBrokersDown, BrokerTransportFailure, NetworkException, OperationTimedOut, RequestTimedOut, Resolve};
     let passing = [AllBrokersDown, BrokerTransportFailure, NetworkException, OperationTimedOut, RequestTimedOut, Resolve];
@@ -340,7 +339,7 @@ impl Bounded for KafkaReader {
     }
 }
 
-/// Tells the brokers how far the source is, for tools that look at consumer groups. Nothing here reads it.
+/// Commits offsets to the consumer group for monitoring tools. They are never read back.
 fn report(consumer: &Consumer, topic: &str, positions: &BTreeMap<i32, Saved>) {
     let mut list = TopicPartitionList::new();
     for (partition, saved) in positions {
@@ -370,7 +369,7 @@ impl SourceReader for KafkaReader {
                 self.look()?;
             }
             let consumer = self.consumer()?;
-            // One stream for many messages: each costs a lock or two to begin with. It is polled without partitions too, for its errors.
+            // Reuse the stream, since creating one takes locks. It is polled even without partitions, to receive errors.
             let mut messages = consumer.stream();
             tokio::select! {
                 biased;
@@ -379,11 +378,11 @@ impl SourceReader for KafkaReader {
                 () = clock::sleep(RETRY_AFTER) => {
                     self.pass_markers(&consumer);
                     self.undrained = None;
-                    // Before the first look, no partition is known to wait.
+                    // The backlog is unknown before the first discovery.
                     if self.runs.is_some() && !self.has_looked && self.outage.is_none() {
                         continue;
                     }
-                    // A view that has joined a shared reader meanwhile hears of the outage too.
+                    // Repeat the outage for views that have joined a shared reader since.
                     if self.ends() != self.told.0 || self.outage.is_some() || self.runs.is_some() {
                         return self.emit();
                     }

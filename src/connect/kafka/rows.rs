@@ -1,4 +1,4 @@
-//! Messages to rows and error records, with the schemas that they need from a registry.
+//! Decodes messages into rows and error records, fetching their schemas from a registry.
 
 use super::{KafkaSpec, Part};
 use crate::pending::Pending;
@@ -14,20 +14,18 @@ use rdkafka::message::Headers;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a registry may not know a schema before its messages are rejected: a new one takes time to reach all replicas.
+/// How long to wait for an unknown schema before rejecting its messages: a new one takes time to reach all registry replicas.
 const SCHEMA_PATIENCE: Duration = Duration::from_secs(10);
-/// After such a wait there is none for so long, or messages with random IDs would stall the source.
+/// The minimum time between such waits, so that messages with random IDs cannot stall the source.
 const IMPATIENCE: Duration = Duration::from_secs(60);
-/// Between two requests for a schema.
 const ASK_EVERY: Duration = Duration::from_millis(500);
 
-/// What became of a message.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Taken {
     Done,
-    /// It is done, and must be the last one of its batch.
+    /// The message was consumed and must end its batch.
     Last,
-    /// It has to wait for this schema.
+    /// The message needs this schema first.
     NeedsSchema(u32),
 }
 
@@ -38,7 +36,7 @@ pub(super) struct MessageRows {
     /// The topic has one partition.
     pub(super) is_ordered: bool,
     asking: Pending<Result<Result<SchemaSource>>>,
-    /// Since when the schema that is wanted is unknown to the registry.
+    /// When the registry first reported the current schema as unknown.
     unknown_since: Option<Instant>,
     impatient_until: Option<Instant>,
     /// Schemas that the registry does not have, and when they are asked for again.
@@ -91,14 +89,14 @@ impl MessageRows {
         std::mem::take(&mut self.errors)
     }
 
-    /// Lets the schemas that were missing a while ago be asked for again.
+    /// Expires cached schema misses.
     pub(super) fn forget_missing(&mut self) {
         for (id, _) in self.missing.extract_if(.., |(_, until)| *until <= clock::now()) {
             self.decoder.forget(id);
         }
     }
 
-    /// Asks for a schema once. The error says why the message has to wait on. Cancel-safe.
+    /// Makes one attempt to fetch a schema. The error says why the message must keep waiting. Cancel-safe.
     pub(super) async fn learn(&mut self, id: u32, is_repeated: bool) -> Result<()> {
         let schemas = self.spec.format.schemas.clone();
         let registry = schemas.registry.ok_or_else(|| Error::internal("a schema is wanted and there is no registry"))?;

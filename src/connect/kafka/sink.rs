@@ -1,7 +1,7 @@
-//! Changes into a topic, exactly once.
+//! The exactly-once Kafka sink.
 //!
-//! Changes and the position after them are committed in one transaction: the position as the offset of a consumer group that only this sink has. Whoever opens the
-//! sink again ends what an earlier writer left open, shuts that one out, and asks for the position.
+//! Changes and the sink's position are committed in one transaction. The position is stored as the offset of a consumer group private
+//! to the sink. A new writer aborts its predecessor's open transaction, fences it, and reads the position.
 
 use super::client::{CONSUMER, Reasons, refused, settings, trouble};
 use super::{Connection, PATIENCE, partitions};
@@ -21,10 +21,10 @@ use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long brokers may take to answer, or to take messages.
+/// The timeout of broker requests and message delivery.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// No message is larger: the producer's queue must hold it.
+/// The producer's queue size, which also bounds a message.
 const QUEUE_BYTES: usize = 100 << 20;
 
 /// What the headers of a record and of its batch add to a message, at most.
@@ -35,10 +35,10 @@ const RECORD_OVERHEAD: usize = 97;
 pub(crate) struct KafkaSinkSpec {
     topic: String,
     format: SinkFormat,
-    /// The largest message, if the topic is not to be asked.
+    /// Overrides the topic's message size limit.
     max_message_bytes: Option<usize>,
     exactly_once: bool,
-    /// Partitions and copies of the topic, if it is to be created.
+    /// The partition count and replication factor, if the topic is to be created.
     create: Option<(i32, i32)>,
     connection: Connection,
 }
@@ -46,7 +46,7 @@ pub(crate) struct KafkaSinkSpec {
 /// Settings of a producer.
 const PRODUCER: [(&str, &str); 5] = [
     ("enable.idempotence", "true"),
-    // As the Java clients choose partitions, so that their topics can be joined with ours.
+    // The Java clients' partitioner, so that topics are co-partitioned with theirs.
     ("partitioner", "murmur2_random"),
     ("linger.ms", "5"),
     ("compression.type", "lz4"),
@@ -67,7 +67,7 @@ impl KafkaSinkSpec {
         let partitions = options.number("topic.partitions", 1, 1)?;
         let copies = options.parse::<i32>("topic.replication.factor", "a number of copies")?;
         options.finish("connector \"kafka\"")?;
-        // -1: as the brokers are set.
+        // -1 selects the broker default.
         let create = create.then_some((i32::try_from(partitions).unwrap_or(i32::MAX), copies.unwrap_or(-1)));
         let spec = KafkaSinkSpec { topic, format, max_message_bytes, exactly_once, create, connection };
         settings(&spec.connection, &PRODUCER)?;
@@ -93,7 +93,7 @@ impl KafkaSinkSpec {
     }
 }
 
-/// Whether the brokers answer, have the topic and let us write transactions. Creates the topic if that is wanted.
+/// Checks that the brokers respond, have the topic and allow transactions. Creates the topic if requested.
 pub(crate) async fn reach_sink(sink: ConnectorSpec) -> Result<()> {
     let spec = KafkaSinkSpec::parse(&sink)?;
     let (format, topic) = (spec.format.clone(), spec.topic.clone());
@@ -133,7 +133,7 @@ async fn create_topic(spec: &KafkaSinkSpec, partitions: i32, copies: i32) -> Res
     }
 }
 
-/// See the module's documentation.
+/// Runs the producer's blocking calls off the async runtime.
 pub(crate) struct KafkaWriter(Arc<Writer>);
 
 struct Writer {
@@ -142,12 +142,12 @@ struct Writer {
     /// Bytes of the largest message.
     limit: usize,
     producer: BaseProducer<Reasons>,
-    /// Only asks for the group's offset; `None` if positions are not kept.
+    /// Only reads the group's offset; `None` if positions are not stored.
     group: Option<BaseConsumer<Reasons>>,
 }
 
 impl KafkaWriter {
-    /// Connects, and shuts out earlier writers of the sink.
+    /// Connects and fences earlier writers of the sink.
     pub(crate) async fn open(opening: SinkOpening) -> Result<Self> {
         let spec = KafkaSinkSpec::parse(&opening.spec)?;
         let encoder = spec.format.encoder(&spec.topic, &opening.key, &opening.name).await?;
@@ -192,8 +192,8 @@ impl Writer {
         })
     }
 
-    /// A broker that was away may have forgotten what it knew of our producer, and then takes the next messages for old ones. A new producer is none that it could
-    /// remember wrongly, so transactions are only made over connections that held.
+    /// After an outage a broker may have lost the producer's state and treat new messages as duplicates. A new producer is safe from that,
+    /// so transactions run only over connections that never failed.
     fn check_connection(&self) -> Result<()> {
         self.producer.poll(Duration::ZERO);
         match self.producer.context() {
@@ -220,13 +220,13 @@ impl Writer {
             self.producer.commit_transaction(TIMEOUT).map(|()| written).map_err(&failed)
         });
         if done.is_err() {
-            // If not even this works, the next writer's beginning ends the transaction.
+            // If the abort fails, the next writer aborts the transaction when it starts.
             let _ = self.producer.abort_transaction(PATIENCE);
         }
         done
     }
 
-    /// Returns when the brokers have answered to every message. None is sent if one is known to be rejected.
+    /// Returns once every message has a delivery report. Sends nothing if a message is known to be rejected.
     fn send(&self, changes: &Changes) -> Result<Written> {
         let (mut messages, mut bytes, mut too_large) = (Vec::new(), Vec::new(), Vec::new());
         let mut rejected = self.encoder.each(&changes.kinds, &changes.rows, clock::unix_millis(), |Encoded { row, key, value }| {

@@ -1,4 +1,4 @@
-//! Bids straight into columns: the same draws in the same order as crate `nexmark` makes, without a `String` per field.
+//! Generates bids directly into columns, with the same random draws as crate `nexmark` but without a `String` per field.
 //!
 //! Bids are 46 of 50 events, and most of the crate's time for them goes into strings that are copied once more into the column.
 //! The table of the 10,000 cold channels is private to the crate: its entries are learnt from the crate's own events when they
@@ -28,10 +28,10 @@ const EXTRA: usize = 6;
 const HOT_STEP: usize = 100;
 /// Channels of cold bids.
 const CHANNELS: u32 = 10_000;
-/// Bytes of a bid's numbers, which its text fills up to the average size.
+/// The size of a bid's numeric fields. Padding brings a bid to the average size.
 const FIXED_BYTES: usize = 32;
 
-/// Makes bids, only the columns that are wanted.
+/// Generates the requested columns of bids.
 pub(crate) struct Bids {
     config: NexmarkConfig,
     wanted: [bool; 7],
@@ -166,7 +166,7 @@ fn time_ms(number: usize) -> i64 {
     (BASE_TIME_MS + ((number as f32 * gap_us) / 1000.0).round() as u64) as i64
 }
 
-/// Least length of the filling text, and half of what may come on top.
+/// The minimum padding length, and half of its random range.
 fn text_size(average: usize) -> (usize, usize) {
     let room = average - FIXED_BYTES;
     let spread = (room + 2) / 5;

@@ -27,7 +27,7 @@ use std::sync::Arc;
 pub const BASE_TIME_MS: u64 = 1_436_918_400_000;
 /// Events per second of event time.
 pub const EVENTS_PER_SECOND: usize = 10_000;
-/// Nanoseconds of real time between two events (of any kind) of a source without end, unless it says otherwise.
+/// The default wall-clock interval between events of an unbounded source, in nanoseconds.
 const DEFAULT_GAP_NS: u64 = 100_000;
 
 /// Which events a source gives.
@@ -39,7 +39,6 @@ pub enum Kind {
     Bid,
 }
 
-/// A column that an event kind has.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Value {
     Number,
@@ -88,7 +87,7 @@ impl Kind {
         }
     }
 
-    /// First place among each 50 events, and how many.
+    /// The kind's first position and count within each group of 50 events.
     fn share(self) -> (u64, u64) {
         match self {
             Kind::Person => (0, 1),
@@ -122,7 +121,7 @@ pub struct Nexmark {
     /// For each column of the relation: its position among the kind's columns.
     fields: Vec<usize>,
     splits: u64,
-    /// Events of all kinds, if there is an end.
+    /// The total number of events of all kinds, if bounded.
     events: Option<u64>,
     gap_ns: u64,
 }
@@ -141,11 +140,11 @@ impl Nexmark {
         };
         let splits = options.number("nexmark.split.num", 1, 1)?;
         let events = match options.text("nexmark.event.num") {
-            // As RisingWave writes "no end".
+            // RisingWave's spelling of "unbounded".
             None | Some("-1") => None,
             Some(_) => Some(options.number("nexmark.event.num", 0, 0)?),
         };
-        // Who asks for so many events wants them, not a stream to watch.
+        // A bounded source is not rate-limited by default.
         let gap_ns = options.number("nexmark.min.event.gap.in.ns", 0, if events.is_some() { 0 } else { DEFAULT_GAP_NS })?;
         options.finish("connector \"nexmark\"")?;
         Self::new(kind, &spec.columns, splits, events, gap_ns)
@@ -343,7 +342,7 @@ pub struct NexmarkReader {
 }
 
 impl NexmarkReader {
-    /// A reader that goes on at the saved offsets.
+    /// Resumes at the saved offsets.
     pub fn new(nexmark: Nexmark, index: u32, count: u32, offsets: &Offsets) -> Result<Self> {
         let mut splits = vec![];
         for number in (0..nexmark.splits).filter(|s| is_split_of(&s.to_string(), index, count)) {
@@ -374,7 +373,7 @@ impl SourceReader for NexmarkReader {
         let unfinished = (0..self.splits.len()).filter(|&i| self.left(&self.splits[i]) > 0);
         let Some(at) = unfinished.min_by_key(|&i| self.splits[i].next) else { return Ok(None) };
         let due = self.pace.due(max_rows).await;
-        // Nothing is awaited from here on: a dropped call has made no row.
+        // No await follows, which keeps the call cancel-safe.
         let count = (due as u64).min(self.left(&self.splits[at])) as usize;
         let split = &mut self.splits[at];
         let rows = self.nexmark.make(&mut split.generator, count)?;
@@ -425,7 +424,7 @@ mod tests {
         }
     }
 
-    /// Far out too, where times are rounded in single precision, and with only some columns.
+    /// Includes large event numbers, where times are rounded in single precision, and column subsets.
     #[test]
     fn bids_are_those_of_the_crate() {
         let all = Nexmark::new(Kind::Bid, &Kind::Bid.column_defs(), 1, None, 0).unwrap();

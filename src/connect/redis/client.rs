@@ -15,7 +15,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// No reply to our commands is longer.
 const MAX_REPLY_BYTES: u64 = 64 << 10;
 
-/// Where the server is, and who logs in.
+/// The server address and credentials.
 #[derive(Clone)]
 pub(super) struct Address {
     host: String,
@@ -96,7 +96,7 @@ trait Stream: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> Stream for T {}
 
-/// See the module's documentation. After an error it must be dropped.
+/// A Redis connection. It must be dropped after an error.
 pub(super) struct Client {
     address: Address,
     stream: BufReader<Box<dyn Stream>>,
@@ -119,7 +119,7 @@ impl Client {
         client.send(&login).await.map(|_| client)
     }
 
-    /// The text of each reply, or `None` for nil. An array gives its length. Any error reply is an error of all.
+    /// The text of each reply, or `None` for nil. An array yields its length. Any error reply fails the whole pipeline.
     pub async fn send(&mut self, commands: &Pipeline) -> Result<Vec<Option<String>>> {
         let replies = clock::timeout(self.address.timeout, self.exchange(commands)).await;
         replies.ok_or_else(|| self.address.failure("timeout while waiting for a reply"))?.map_err(|error| self.address.failure(error))
@@ -140,7 +140,7 @@ impl Client {
         Ok(replies)
     }
 
-    /// One item, and how many belong to it.
+    /// Reads one RESP value. Returns it with the number of nested values that follow.
     async fn item(&mut self) -> io::Result<(Option<String>, u64)> {
         let mut line = String::new();
         if (&mut self.stream).take(MAX_REPLY_BYTES).read_line(&mut line).await? == 0 {

@@ -8,15 +8,15 @@ use eddyline_types::value_text::TextColumn;
 use eddyline_types::{Error, Result, SqlState};
 use std::collections::BTreeSet;
 
-/// Makes bytes of a row.
+/// Renders a row as bytes.
 pub(super) enum Template {
     /// An object of these columns.
     Json(Vec<usize>),
-    /// Each piece of text, and the column behind it.
+    /// Literal segments, each with the column that follows it.
     Text(Vec<(String, Option<usize>)>),
 }
 
-/// What a row is in Redis.
+/// How a row is stored in Redis.
 pub(super) enum Value {
     /// A string.
     String(Template),
@@ -31,7 +31,7 @@ fn wrong(message: impl Into<String>) -> Error {
 }
 
 impl Template {
-    /// `{name}` stands for a column. Other braces, and those behind a backslash, stand for themselves.
+    /// `{name}` is a column placeholder. Other braces and escaped braces are literal.
     fn parse(option: &str, mut text: &str, spec: &ConnectorSpec) -> Result<Self> {
         let (mut pieces, mut literal, whole) = (Vec::new(), String::new(), text);
         while let Some(at) = text.find(['{', '\\']) {
@@ -92,7 +92,7 @@ impl Template {
     }
 }
 
-/// The key and the value of a sink whose rows are told apart by the columns `primary_key`.
+/// Parses a sink's key template and value layout.
 pub(super) fn parse(spec: &ConnectorSpec, primary_key: &str) -> Result<(Template, Value)> {
     if !matches!(spec.format.as_str(), "" | "plain" | "upsert") || !matches!(spec.encode.as_str(), "" | "json" | "template") {
         return Err(wrong("connector \"redis\" writes FORMAT PLAIN or UPSERT, and ENCODE JSON or TEMPLATE"));

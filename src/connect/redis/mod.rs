@@ -1,7 +1,7 @@
-//! The sink into Redis.
+//! The Redis sink.
 //!
-//! A batch is one MULTI, together with the sink's position under a key of its own. That key is watched, so a writer that was replaced
-//! cannot overwrite newer values, and the outcome of a lost EXEC is read back before anything is sent.
+//! Each batch is one MULTI, which also stores the sink's position in a separate key. WATCH on that key fences replaced writers.
+//! After an EXEC with an unknown outcome, the position is read back before anything is sent.
 
 mod client;
 mod layout;
@@ -20,7 +20,7 @@ use eddyline_types::{Error, Result, SqlState};
 use layout::{Template, Value};
 use std::time::Duration;
 
-/// Redis serves nobody else while it runs a batch.
+/// Batches are small because MULTI blocks all other clients.
 const BATCH_ROWS: usize = 1000;
 /// A century. Redis fails on an expiry beyond 64 bits, in the middle of a batch.
 const MAX_TTL: Duration = Duration::from_secs(100 * 366 * 86_400);
@@ -88,7 +88,7 @@ pub(crate) struct RedisWriter {
     spec: RedisSpec,
     client: Client,
     position_key: Vec<u8>,
-    /// What that key says.
+    /// The value of `position_key`.
     position: i64,
 }
 
@@ -97,7 +97,7 @@ fn position_of(reply: Option<&Option<String>>) -> i64 {
 }
 
 impl RedisWriter {
-    /// Connects and logs in. `name` is the sink's, and unlike any other's.
+    /// Connects and authenticates. `name` is the sink's unique name.
     pub async fn open(spec: &ConnectorSpec, name: &str) -> Result<Self> {
         let spec = RedisSpec::parse(spec)?;
         Ok(RedisWriter {
@@ -131,7 +131,7 @@ impl SinkWriter for RedisWriter {
         let (keys, mut checks) = (self.spec.key.render(&changes.rows)?, Pipeline::default());
         checks.push(&[b"WATCH", &self.position_key]);
         checks.push(&[b"GET", &self.position_key]);
-        // A command that fails inside MULTI undoes nothing. Only those on a field can fail, when the key is no hash.
+        // MULTI does not roll back on errors. Only field commands can fail, when the key is not a hash.
         keys.iter().filter(|_| matches!(self.spec.value, Value::Field(..))).for_each(|key| checks.push(&[b"TYPE", key]));
         let (replies, replaced) = (self.client.send(&checks).await?, || Error::unavailable("the sink's position in Redis has changed"));
         if position_of(replies.get(1)) != self.position {

@@ -16,7 +16,7 @@ use eddyline_types::{Error, Result, SqlState};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Where the elements of a list are among all of its column; `None`: NULL.
+/// The range of a list's elements in the child array; `None` for NULL.
 pub(super) fn range(call: &Call<'_>, argument: usize, row: usize) -> Option<Range<usize>> {
     let lists = call.args[argument].as_list::<i32>();
     let at = call.at(argument, row);
@@ -31,7 +31,7 @@ fn comparator(left: &ArrayRef, right: &ArrayRef) -> Result<DynComparator> {
     Ok(make_comparator(left.as_ref(), right.as_ref(), SortOptions::default())?)
 }
 
-/// Lists made of elements of others.
+/// Builds lists by gathering elements from other arrays.
 pub(super) struct Lists {
     sources: Vec<ArrayRef>,
     picked: Vec<(usize, usize)>,
@@ -39,7 +39,7 @@ pub(super) struct Lists {
     valid: Vec<bool>,
     /// The size of the picked elements.
     bytes: usize,
-    /// They do not fit in memory, so no more are picked.
+    /// The memory allowance is exceeded, so no more elements are gathered.
     is_too_large: bool,
 }
 
@@ -79,7 +79,7 @@ impl Lists {
     }
 }
 
-/// An element at one end of an array, which may be missing.
+/// Appends or prepends an element. The array may be NULL.
 fn add(call: &Call<'_>, list: usize, element: usize) -> Result<ArrayRef> {
     let mut out = Lists::new(vec![elements(call, list), call.args[element].clone()]);
     for row in 0..call.rows {
@@ -237,7 +237,7 @@ fn compare(call: &Call<'_>, part: usize, whole: usize, all: bool) -> Result<Arra
     Ok(Arc::new((0..call.rows).map(each).collect::<BooleanArray>()))
 }
 
-/// The elements with their places.
+/// The elements with their ordinals.
 fn numbered(call: &Call<'_>) -> Result<ArrayRef> {
     let lists = call.args[0].as_list::<i32>();
     let places: Int32Array = (0..lists.len()).flat_map(|row| 1..=lists.value_length(row)).collect();

@@ -1,4 +1,4 @@
-//! Bit operators of whole numbers.
+//! Bitwise operators on integers.
 
 use super::Overload;
 use super::kernel::{Int2, Int4, Int8, functions};

@@ -18,7 +18,7 @@ fn invalid(message: impl Into<String>) -> Error {
     Error::user(SqlState::INVALID_PARAMETER_VALUE, message)
 }
 
-/// Lines of 76 letters, as in mails.
+/// Base64 in lines of 76 characters, as in MIME.
 fn base64(bytes: &[u8]) -> String {
     let lines: Vec<String> = bytes.chunks(57).map(|line| STANDARD.encode(line)).collect();
     lines.join("\n")
@@ -66,7 +66,7 @@ fn decode(text: &str, format: &str) -> Result<Vec<u8>> {
     match format.to_ascii_lowercase().as_str() {
         "hex" => from_hex(text),
         "base64" => from_base64(text),
-        // A leading `\x` is no mark here.
+        // A leading `\x` does not select hex format here.
         "escape" if text.starts_with("\\x") => Err(Error::user(SqlState::INVALID_TEXT, "invalid input syntax for type bytea")),
         "escape" => parse_bytes(text),
         _ => Err(invalid(format!("unrecognized encoding: \"{format}\""))),

@@ -1,4 +1,4 @@
-//! Functions of dates and times (Postgres' chapter 9.9), but for `extract` and its kin, which are in [`crate::dates`].
+//! Date/time functions (Postgres' chapter 9.9). `extract` and related functions are in [`crate::dates`].
 
 use super::Overload;
 use super::kernel::{Bool, Date, Float8, Int4, Int8, Interval, Text, Time, Timestamp, Timestamptz, functions};
@@ -13,7 +13,7 @@ use eddyline_types::{Error, Result, SqlState};
 
 const SECOND: i64 = 1_000_000;
 const DAY: i64 = 86_400 * SECOND;
-/// Bins are counted from 1970-01-01 where no origin is said.
+/// The default origin of bins: 1970-01-01.
 const ORIGIN: i64 = 0;
 
 fn overflow(message: impl Into<String>) -> Error {
@@ -28,7 +28,7 @@ fn is_infinite(time: i64) -> bool {
     matches!(time, i64::MIN | i64::MAX)
 }
 
-/// Years, months and days as people count them, and the rest.
+/// The difference in calendar years, months, days and time.
 fn age(later: i64, earlier: i64) -> Result<IntervalMonthDayNano> {
     if is_infinite(later) || is_infinite(earlier) {
         return Err(out_of_range("interval"));
@@ -49,7 +49,7 @@ fn age_from(later: i64, earlier: i64) -> IntervalMonthDayNano {
         (time, days) = (time + DAY, days - 1);
     }
     if days < 0 {
-        // Of the earlier month.
+        // Borrow the length of the earlier timestamp's month.
         let first = days_from_civil(y2, m2, 1).unwrap_or(0);
         let next = days_from_civil(if m2 == 12 { y2 + 1 } else { y2 }, m2 % 12 + 1, 1).unwrap_or(first + 30);
         (days, months) = (days + next - first, months - 1);
@@ -97,7 +97,7 @@ fn interval(years: i32, months: i32, weeks: i32, days: i32, hours: i32, minutes:
     Ok(IntervalMonthDayNano::new(months, days, nanos.try_into().map_err(|_| wrong())?))
 }
 
-/// Whole months of 30 days out of the days.
+/// Converts each 30 days to a month.
 fn justify_days(value: IntervalMonthDayNano) -> Result<IntervalMonthDayNano> {
     let (mut months, mut days) = (i64::from(value.months) + i64::from(value.days / 30), value.days % 30);
     if months > 0 && days < 0 {
@@ -108,7 +108,7 @@ fn justify_days(value: IntervalMonthDayNano) -> Result<IntervalMonthDayNano> {
     Ok(IntervalMonthDayNano::new(i32::try_from(months).map_err(|_| out_of_range("interval"))?, days, value.nanoseconds))
 }
 
-/// Whole days of 24 hours out of the time.
+/// Converts each 24 hours to a day.
 fn justify_hours(value: IntervalMonthDayNano) -> Result<IntervalMonthDayNano> {
     let day = DAY * 1000;
     let (mut days, mut rest) = (i64::from(value.days) + value.nanoseconds / day, value.nanoseconds % day);
@@ -150,7 +150,7 @@ fn from_epoch(seconds: f64) -> Result<i64> {
     if micros.abs() < 9.2e18 { Ok(micros as i64) } else { Err(wrong()) }
 }
 
-/// Whether two spans of time have a moment in common; each is given by any of its ends first.
+/// Whether two periods overlap. The endpoints of each may be in either order.
 fn overlaps(a: i64, b: i64, c: i64, d: i64) -> bool {
     let ((a, b), (c, d)) = ((a.min(b), a.max(b)), (c.min(d), c.max(d)));
     if a == c {
@@ -214,7 +214,7 @@ pub(super) fn all() -> Vec<Overload> {
             moment(year, month, day, hour, minute, second)
         }
         "make_timestamptz"(year: Int4, month: Int4, day: Int4, hour: Int4, minute: Int4, second: Float8, zone: Text) -> Timestamptz {
-            // Numbers are east of Greenwich here, and west of it in AT TIME ZONE.
+            // Positive offsets are east of Greenwich here, but west of it in AT TIME ZONE.
             let turned = match zone.split_at_checked(1) {
                 Some(("+", rest)) => format!("-{rest}"),
                 Some(("-", rest)) => format!("+{rest}"),

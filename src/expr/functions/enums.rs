@@ -18,7 +18,7 @@ pub const RANK: &str = "eddy_enum_rank";
 /// Its inverse.
 pub const LABEL: &str = "eddy_enum_label";
 
-/// 22P02.
+/// The error for an invalid label (22P02).
 pub fn unknown_label(type_name: &str, label: &str) -> Error {
     Error::user(SqlState::INVALID_TEXT, format!("invalid input value for enum {type_name}: \"{label}\""))
 }

@@ -107,7 +107,7 @@ fn interval_total(call: &Call<'_>) -> Result<ArrayRef> {
     Ok(Arc::new((0..call.rows).map(total).collect::<Result<IntervalMonthDayNanoArray>>()?))
 }
 
-/// False for each count of source rows that change one target row, or the error that there are several.
+/// Fails if several source rows affect one target row. Otherwise returns false for each count.
 fn merge_repeats(call: &Call<'_>) -> Result<ArrayRef> {
     if arrow::compute::max(call.args[0].as_primitive::<arrow::datatypes::Int64Type>()) > Some(1) {
         let command = call.args[1].as_string::<i32>().value(0);

@@ -33,7 +33,7 @@ struct Template {
     /// `true`: in capitals.
     roman: Option<bool>,
     scientific: bool,
-    /// Digits behind `V`: the number is shifted by so many.
+    /// The number of digits after `V`, by which the value is shifted.
     shift: Option<usize>,
     before: usize,
     after: usize,
@@ -138,7 +138,7 @@ fn roman(value: i64, large: bool, plain: bool) -> String {
     if plain { out } else { format!("{out:>15}") }
 }
 
-/// A number given as a function from digits after the point to its text.
+/// Formats a number. `number` returns its text at a given scale.
 fn format(pattern: &str, number: &dyn Fn(usize) -> String, as_double: f64) -> Result<String> {
     let t = parse(pattern)?;
     if let Some(large) = t.roman {
@@ -152,7 +152,7 @@ fn format(pattern: &str, number: &dyn Fn(usize) -> String, as_double: f64) -> Re
         return Ok(format!("{sign}{mantissa}e{}{:02}", if exponent < 0 { '-' } else { '+' }, exponent.abs()));
     }
     let text = match t.shift {
-        // The digits behind V come from behind the point.
+        // The digits after V come from the fraction.
         Some(shift) => number(shift).replace('.', ""),
         None => number(t.after),
     };
@@ -185,7 +185,7 @@ impl Writer<'_> {
         let place_of_s = t.items.iter().position(|i| *i == Item::Sign("S"));
         let first_digit = t.items.iter().position(|i| matches!(i, Item::Digit { .. } | Item::Point)).unwrap_or(0);
         let s_behind = place_of_s.is_some_and(|at| at > first_digit);
-        // Digits behind the point that count under FM.
+        // The fractional digits that FM keeps.
         let kept = {
             let forced = t
                 .items
@@ -280,7 +280,7 @@ impl Writer<'_> {
     }
 }
 
-/// The text of a NUMERIC with so many digits after the point.
+/// The text of a NUMERIC with `digits` fractional digits.
 fn decimal(value: i256, digits: usize) -> String {
     let rounded = crate::operators::numeric::rounded(value, digits as u32);
     let array = Decimal256Array::from(vec![rounded]).with_data_type(NUMERIC);
@@ -294,7 +294,7 @@ fn whole(value: i64, digits: usize) -> String {
     if digits == 0 { value.to_string() } else { format!("{value}.{}", "0".repeat(digits)) }
 }
 
-/// Digits of a double as its 15 (a REAL's 6) that are certain give them.
+/// The text of a float, limited to `certain` significant digits: 15, or 6 for REAL.
 fn double(value: f64, digits: usize, certain: usize) -> String {
     if !value.is_finite() {
         // More digits than any template has.
@@ -327,7 +327,7 @@ fn to_number(text: &str, pattern: &str) -> Result<i256> {
                 if next == '.' && !number.contains('.') && t.after == 0 {
                     break;
                 }
-                // Each place takes a letter, a separator too.
+                // Each position consumes one character, even a separator.
                 match rest.chars().next() {
                     Some(digit) if digit.is_ascii_digit() => number.push(digit),
                     Some(',') => {}

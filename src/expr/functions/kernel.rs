@@ -1,4 +1,4 @@
-//! Functions of values as functions of columns: how the values of a type are read and written, and the macro that puts a loop around them.
+//! Vectorizes scalar functions: typed column readers and builders, and the macro that generates the row loop.
 
 use super::types::Type;
 use arrow::array::*;
@@ -11,11 +11,11 @@ use std::sync::Arc;
 /// Arguments of a call, all of the types that the signature names.
 #[derive(Debug)]
 pub struct Call<'a> {
-    /// A value for each row, or one for all.
+    /// One array per argument. A constant has length 1.
     pub args: Vec<ArrayRef>,
     /// Rows of the result.
     pub rows: usize,
-    /// Its type.
+    /// The result type.
     pub result: &'a DataType,
 }
 
@@ -31,9 +31,9 @@ impl Call<'_> {
     }
 }
 
-/// A type whose values functions take and give.
+/// A SQL type that kernels read and write.
 pub trait Kind {
-    /// In signatures.
+    /// The corresponding signature type.
     const TYPE: Type;
     /// Whether a value can have any size.
     const IS_VARIABLE: bool = false;
@@ -41,9 +41,9 @@ pub trait Kind {
     type Item<'a>;
     /// A column that values are read from.
     type Column<'a>;
-    /// A column being made.
+    /// The builder of a result column.
     type Builder;
-    /// Looks the column's type up once.
+    /// Downcasts an array.
     fn column(array: &ArrayRef) -> Self::Column<'_>;
     /// The value of a row, which is not NULL.
     fn get<'a>(column: &Self::Column<'a>, row: usize) -> Self::Item<'a>;
@@ -55,7 +55,7 @@ pub trait Kind {
     fn finish(builder: Self::Builder) -> ArrayRef;
 }
 
-/// What a function's body may give: a value, perhaps none, perhaps an error.
+/// A return value of a function body: a plain value, an `Option` or a `Result`.
 pub trait Emit<K: Kind> {
     /// Appends it.
     fn emit(self, out: &mut K::Builder) -> Result<()>;

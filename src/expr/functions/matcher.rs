@@ -6,7 +6,7 @@ use fancy_regex::{Regex, RegexBuilder};
 
 /// Backtracking steps of one search.
 const MAX_STEPS: usize = 1_000_000;
-/// Of a compiled pattern.
+/// The size limit of a compiled pattern.
 const MAX_BYTES: usize = 16 << 20;
 
 pub(super) type Captures<'t> = fancy_regex::Captures<'t, str>;
@@ -38,7 +38,7 @@ impl Matcher {
         self.first.is_match(text).map_err(failure)
     }
 
-    /// The first match that starts at or behind a byte.
+    /// The first match at or after a byte offset.
     pub fn captures<'t>(&self, text: &'t str, from: usize) -> Result<Option<Captures<'t>>> {
         let found = self.first.captures_from_pos(text, from).map_err(failure)?;
         match (found.as_ref().and_then(|found| found.get(0)), &self.longest) {
@@ -47,7 +47,7 @@ impl Matcher {
         }
     }
 
-    /// All matches from a byte on, up to the first error. What lies before still counts for `^` and lookbehind.
+    /// All matches from a byte offset, up to the first error. `^` and lookbehind still see the preceding text.
     pub fn all<'t>(&self, text: &'t str, mut from: Option<usize>) -> impl Iterator<Item = Result<Captures<'t>>> {
         std::iter::from_fn(move || {
             let found = self.captures(text, from.take()?).transpose()?;

@@ -1,4 +1,4 @@
-//! Functions of doubles and whole numbers (Postgres' chapter 9.3).
+//! Mathematical functions on floats and integers (Postgres' chapter 9.3).
 
 use super::Overload;
 use super::kernel::{Float8, Int2, Int4, Int8, functions};
@@ -9,12 +9,12 @@ fn out_of_range(what: &str) -> Error {
     Error::user(SqlState::NUMERIC_OUT_OF_RANGE, format!("{what} out of range"))
 }
 
-/// The result of a function whose argument was `from`.
+/// Checks a result for overflow, given the function's argument `from`.
 fn finite(value: f64, from: f64) -> Result<f64> {
     if value.is_infinite() && from.is_finite() {
         return Err(Error::user(SqlState::NUMERIC_OUT_OF_RANGE, "value out of range: overflow"));
     }
-    // There is no negative zero here.
+    // Normalizes negative zero.
     Ok(value + 0.0)
 }
 
@@ -22,12 +22,12 @@ fn within(value: f64, is_within: bool) -> Result<()> {
     if is_within || value.is_nan() { Ok(()) } else { Err(Error::user(SqlState::NUMERIC_OUT_OF_RANGE, "input is out of range")) }
 }
 
-/// The argument of a function whose value at infinity is none.
+/// Rejects an infinite argument.
 fn bounded(value: f64) -> Result<f64> {
     within(value, !value.is_infinite()).map(|()| value)
 }
 
-/// 2201E for what has no logarithm.
+/// Rejects zero and negative arguments of a logarithm (2201E).
 pub(super) fn logarithm(value: f64) -> Result<f64> {
     match value {
         0.0 => Err(Error::user(SqlState("2201E"), "cannot take logarithm of zero")),
@@ -117,7 +117,7 @@ fn arc_tangent_degrees(value: f64) -> f64 {
     value.atan() / 1.0f64.atan() * 45.0
 }
 
-/// Greatest common divisor, which the smallest number may not have among its own kind.
+/// The greatest common divisor. It is unsigned because that of `i64::MIN` may not fit in `i64`.
 fn gcd(a: i64, b: i64) -> u64 {
     let (mut a, mut b) = (a.unsigned_abs(), b.unsigned_abs());
     while b != 0 {

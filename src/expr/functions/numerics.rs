@@ -1,4 +1,4 @@
-//! Functions of NUMERIC. Roots, exponentials and logarithms have as many digits as Postgres gives them: 16 that count, or those of their arguments.
+//! NUMERIC functions. As in PostgreSQL, roots, exponentials and logarithms have 16 significant digits, or the scale of their arguments.
 
 use super::kernel::{Call, Int4, Int8, Numeric, functions};
 use super::types::Type;
@@ -49,7 +49,7 @@ pub(crate) fn exp(value: i256) -> Result<i256, ArrowError> {
     (0..halvings).try_fold(sum, |sum, _| multiply(sum, sum))
 }
 
-/// The natural logarithm of a positive number: Newton's steps from that of a double.
+/// The natural logarithm of a positive number, by Newton's method from a floating-point estimate.
 pub(crate) fn ln(value: i256) -> Result<i256, ArrowError> {
     let guess = to_double(value).ln();
     let mut result = i256::from_i128((guess * 1e18) as i128).wrapping_mul(pow10(SCALE - 18));
@@ -64,7 +64,7 @@ pub(crate) fn ln(value: i256) -> Result<i256, ArrowError> {
     Ok(result)
 }
 
-/// Decimal digits before those that count, of a logarithm.
+/// The decimal weight of a value's logarithm.
 fn logarithm_weight(value: i256) -> i32 {
     let difference = value.wrapping_sub(one());
     let tenth = pow10(SCALE - 1);
@@ -122,7 +122,7 @@ fn log(base: i256, value: i256) -> Result<i256> {
     if below == i256::ZERO {
         return Err(Error::user(SqlState::DIVISION_BY_ZERO, "division by zero"));
     }
-    // A quotient has 16 digits that count: enough of them are had with more before the point.
+    // An ordinary quotient has only 16 significant digits, so divide at full precision.
     let quotient = wide_quotient(above, below);
     Ok(rounded(quotient, wanted))
 }
@@ -186,14 +186,14 @@ fn width_bucket(value: i256, low: i256, high: i256, count: i32) -> Result<i32> {
     Ok(place.to_i128().unwrap_or_default() as i32 + 1)
 }
 
-/// A function that leaves the digits of its argument as they are.
+/// Applies a function that preserves its argument's type.
 fn like(call: &Call<'_>, value: impl Fn(i256) -> i256) -> Result<ArrayRef> {
     let values = assign(&call.args[0], &NUMERIC)?;
     let changed: Decimal256Array = values.as_primitive::<Decimal256Type>().unary(value);
     assign(&(Arc::new(changed.with_data_type(NUMERIC)) as ArrayRef), call.result)
 }
 
-/// Digits after the point that the argument's type shows.
+/// The display scale of the argument.
 fn shown_digits(call: &Call<'_>) -> Result<ArrayRef> {
     let digits = |row: usize| -> Result<Option<i32>> {
         if call.is_null(0, row) {

@@ -14,19 +14,19 @@ use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// Patterns that a thread keeps compiled.
+/// Compiled patterns cached per thread.
 const KEPT: usize = 64;
 
-/// What the letters of a flags argument say.
+/// A parsed flags argument.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct Flags {
     all: bool,
     any_case: bool,
-    /// Lines are apart: `.` ends at them, `^` and `$` know them.
+    /// Newline-sensitive matching for `.`, `^` and `$`.
     lines: bool,
-    /// `p`: only `.` ends at lines.
+    /// `p`: only `.` is newline-sensitive.
     dots: bool,
-    /// `w`: only `^` and `$` know lines.
+    /// `w`: only `^` and `$` are newline-sensitive.
     anchors: bool,
     expanded: bool,
     literal: bool,
@@ -60,7 +60,7 @@ fn invalid(why: impl std::fmt::Display) -> Error {
     Error::user(SqlState("2201B"), format!("invalid regular expression: {why}"))
 }
 
-/// A Postgres pattern in the other syntax.
+/// Translates a PostgreSQL pattern to `fancy_regex` syntax.
 fn translate(pattern: &str) -> Result<String> {
     let mut out = String::with_capacity(pattern.len() + 8);
     let mut rest = pattern.strip_prefix("***:").unwrap_or(pattern);
@@ -93,7 +93,7 @@ fn translate(pattern: &str) -> Result<String> {
                 rest = &rest[after..];
                 chars = rest.char_indices().peekable();
             }
-            // Not a bound: a brace.
+            // A literal brace, not a bound.
             '{' if !chars.peek().is_some_and(|(_, d)| d.is_ascii_digit()) => out.push_str("\\{"),
             '(' if rest[at..].starts_with("(?<") && !rest[at + 3..].starts_with(['=', '!']) => {
                 return Err(invalid("quantifier operand invalid"));
@@ -107,7 +107,7 @@ fn translate(pattern: &str) -> Result<String> {
 /// Bytes of the bracket expression that the text starts with.
 fn bracket_end(text: &str) -> Option<usize> {
     let mut at = 1 + usize::from(text[1..].starts_with('^'));
-    // The first one is a member.
+    // A leading `]` is literal.
     at += usize::from(text[at..].starts_with(']'));
     while at < text.len() {
         let rest = &text[at..];
@@ -124,7 +124,7 @@ fn bracket_end(text: &str) -> Option<usize> {
     None
 }
 
-/// Writes a bracket expression; signs that only the other syntax knows are escaped.
+/// Writes a bracket expression, escaping characters that are special only to `fancy_regex`.
 fn bracket(text: &str, out: &mut String) {
     let mut rest = &text[1..text.len() - 1];
     out.push('[');
@@ -204,7 +204,7 @@ fn compile(pattern: &str, flags: Flags) -> Result<Matcher> {
     Matcher::new(&text, &mut options)
 }
 
-/// A pattern of SIMILAR TO as a regular expression that fits whole texts.
+/// Translates a SIMILAR TO pattern to an anchored regular expression.
 fn similar(pattern: &str, escape: &str) -> Result<String> {
     let mut letters = escape.chars();
     let mark = letters.next();
@@ -264,7 +264,7 @@ fn replace(text: &str, pattern: &str, new: &str, letters: &str) -> Result<String
     replace_from(text, pattern, new, 1, i32::from(!flags.all), flags)
 }
 
-/// `start` counts characters, `number` matches: 0 is all of them.
+/// Replaces the `number`-th match from character `start` on, or all matches if `number` is 0.
 fn replace_from(text: &str, pattern: &str, new: &str, start: i32, number: i32, flags: Flags) -> Result<String> {
     start_at(text, start)?;
     if number < 0 {
@@ -287,7 +287,7 @@ fn replace_from(text: &str, pattern: &str, new: &str, start: i32, number: i32, f
     Ok(out)
 }
 
-/// `\1` to `\9` are groups, `\&` is all that fits.
+/// `\1` to `\9` are groups, and `\&` is the whole match.
 fn expand(found: &Captures<'_>, new: &str, out: &mut String) {
     let mut chars = new.chars();
     while let Some(c) = chars.next() {
@@ -304,7 +304,7 @@ fn expand(found: &Captures<'_>, new: &str, out: &mut String) {
     }
 }
 
-/// The byte of a character that is counted from 1; `None`: the text ends before.
+/// The byte offset of a 1-based character position; `None` if it is past the end.
 fn start_at(text: &str, start: i32) -> Result<Option<usize>> {
     if start <= 0 {
         return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("invalid value for parameter \"start\": {start}")));
@@ -330,7 +330,7 @@ fn split(text: &str, pattern: &str, letters: &str, name: &str) -> Result<Vec<Opt
     let (mut parts, mut last) = (Vec::new(), 0);
     for found in regex.all(text, Some(0)) {
         let Some(found) = found?.get(0) else { continue };
-        // Nothing at either end, or right behind another one, parts nothing.
+        // An empty match at either end, or directly after another match, does not split.
         if found.range().is_empty() && (found.start() == last || found.start() == text.len()) {
             continue;
         }
@@ -341,7 +341,7 @@ fn split(text: &str, pattern: &str, letters: &str, name: &str) -> Result<Vec<Opt
     Ok(parts)
 }
 
-/// The first group if there is one, else all that fits.
+/// The first group if there is one, else the whole match.
 fn substring(text: &str, pattern: &str) -> Result<Option<String>> {
     let regex = compiled(pattern, Flags::default())?;
     Ok(regex.captures(text, 0)?.and_then(|found| found.get(usize::from(found.len() > 1)).map(|m| m.as_str().to_owned())))
@@ -452,7 +452,7 @@ pub(super) fn all() -> Vec<Overload> {
     all
 }
 
-/// The groups of every match (without `g` of the first one).
+/// The groups of every match, or of the first match without `g`.
 fn matches(call: &Call<'_>) -> Result<ArrayRef> {
     let column = |i: usize| call.args[i].as_string::<i32>();
     let mut out = ListBuilder::new(ListBuilder::new(StringBuilder::new()));

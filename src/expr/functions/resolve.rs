@@ -1,4 +1,4 @@
-//! Which of several functions of one name a call means: Postgres' rules (its documentation, "Type Conversion").
+//! Overload resolution by PostgreSQL's rules (the "Type Conversion" chapter of its manual).
 
 use super::types::{Category, Type, common_element, list_of, numbered_fields};
 use super::{Overload, Returns};
@@ -6,17 +6,17 @@ use crate::pg_types;
 use arrow::datatypes::DataType;
 use eddyline_types::{Error, Result, SqlState};
 
-/// The types that a call's arguments are cast to, and its result's.
+/// The chosen overload, with its argument and result types.
 #[derive(Clone, Debug)]
 pub struct Choice<'a> {
     pub(super) overload: &'a Overload,
-    /// One for each argument.
+    /// The type that each argument is cast to.
     pub args: Vec<DataType>,
-    /// The result's.
+    /// The result type.
     pub result: DataType,
 }
 
-/// The function that is meant. An argument of type `Null` is a constant in quotes, NULL or a parameter, whose type is open.
+/// Chooses an overload. An argument of type `Null` is untyped: a string literal, NULL or a parameter.
 pub fn resolve<'a>(name: &str, overloads: &'a [Overload], args: &[DataType]) -> Result<Choice<'a>> {
     let is_operator = !name.starts_with(|c: char| c.is_alphabetic());
     let candidates: Vec<&Overload> = overloads.iter().filter(|o| o.accepts(args)).collect();
@@ -42,7 +42,7 @@ fn select<'a>(candidates: &[&'a Overload], args: &[DataType], is_operator: bool)
     if let Some(same) = candidates.iter().find(|o| exact(o) == args.len()) {
         return Some(same);
     }
-    // Beside a known operand an open one is first taken to be of the same type.
+    // An untyped operand is first assumed to have the other operand's type.
     if is_operator
         && let [left, right] = args
         && is_open(left) != is_open(right)
@@ -73,7 +73,7 @@ fn select<'a>(candidates: &[&'a Overload], args: &[DataType], is_operator: bool)
     }
 }
 
-/// Open arguments are texts if any function takes one there, else of the one category that all functions agree on.
+/// Untyped arguments are text if any candidate accepts text there; otherwise they take the category that all candidates share.
 fn by_category<'a>(mut left: Vec<&'a Overload>, args: &[DataType]) -> Option<Vec<&'a Overload>> {
     let open: Vec<usize> = (0..args.len()).filter(|i| is_open(&args[*i])).collect();
     if open.is_empty() {
@@ -93,7 +93,7 @@ fn by_category<'a>(mut left: Vec<&'a Overload>, args: &[DataType]) -> Option<Vec
     Some(left)
 }
 
-/// If all known arguments are of one type, the others are taken to be, too.
+/// If all typed arguments have one type, assumes it for the untyped ones.
 fn by_known_type<'a>(left: &[&'a Overload], args: &[DataType]) -> Option<&'a Overload> {
     let known = args.iter().find(|a| !is_open(a))?;
     if args.iter().any(|a| !is_open(a) && a != known) {
@@ -131,7 +131,7 @@ impl Overload {
         let types = args.iter().enumerate().map(|(i, of)| match self.parameter(i) {
             Type::AnyArray => list_of(element.clone()),
             Type::AnyElement => element.clone(),
-            // What stays open is text.
+            // Arguments that remain untyped become text.
             Type::Any | Type::AnyNonArray if is_open(of) => DataType::Utf8,
             Type::Any | Type::AnyNonArray => of.clone(),
             Type::Decimal if of.is_decimal() => of.clone(),
@@ -162,7 +162,7 @@ fn what(name: &str) -> &'static str {
     if name.starts_with(|c: char| c.is_alphabetic()) { "function" } else { "operator" }
 }
 
-/// 42883.
+/// The error for an undefined function or operator (42883).
 pub fn unknown(name: &str, args: &[DataType]) -> Error {
     let (what, call) = (what(name), shown(name, args));
     let message = if what == "operator" { format!("operator does not exist: {call}") } else { format!("function {call} does not exist") };

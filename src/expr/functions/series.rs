@@ -18,10 +18,10 @@ use std::sync::Arc;
 /// The function that returns a series as an array.
 pub const SERIES: &str = "eddy_generate_series";
 
-/// Values of an array between two checks of the memory.
+/// Values generated between memory checks.
 const STEP: usize = 1 << 16;
 
-/// The series of all rows of a call, as far as they were not read yet.
+/// The iteration state over the series of all rows of a call.
 struct Cursor<T: ArrowPrimitiveType, S: ArrowPrimitiveType, A> {
     start: PrimitiveArray<T>,
     stop: PrimitiveArray<T>,
@@ -30,7 +30,7 @@ struct Cursor<T: ArrowPrimitiveType, S: ArrowPrimitiveType, A> {
     sign: fn(S::Native) -> Ordering,
     advance: A,
     row: usize,
-    /// Where the series of `row` goes on, if it has begun.
+    /// The next value of the current row's series, once started.
     resume: Option<T::Native>,
 }
 
@@ -46,7 +46,7 @@ impl<T: ArrowPrimitiveType, S: ArrowPrimitiveType, A: Fn(T::Native, S::Native) -
         Cursor { start: bound(0), stop: bound(1), step: args[2].as_primitive().clone(), rows, sign, advance, row: 0, resume: None }
     }
 
-    /// Appends values of the current row until its series ends or there are `most`. Returns whether the row has a series, and not NULL.
+    /// Appends the current row's values until its series ends or there are `most`. Returns `false` if the series is NULL.
     fn fill(&mut self, values: &mut Vec<T::Native>, most: usize) -> Result<bool> {
         let bounds = argument(&self.start, self.row).zip(argument(&self.stop, self.row));
         let Some(((start, stop), step)) = bounds.zip(argument(&self.step, self.row)) else {
@@ -70,7 +70,7 @@ impl<T: ArrowPrimitiveType, S: ArrowPrimitiveType, A: Fn(T::Native, S::Native) -
         Ok(true)
     }
 
-    /// Whether more than so many values are left. It reads them.
+    /// Whether more than `most` values remain. Consumes them.
     fn has_more_than(&mut self, most: usize) -> Result<bool> {
         let mut values = Vec::new();
         let mut count = 0;
@@ -89,7 +89,7 @@ impl<T: ArrowPrimitiveType, S: ArrowPrimitiveType, A: Fn(T::Native, S::Native) -
 
 /// The values of `generate_series` for the rows of a batch.
 pub trait SeriesRows: Send {
-    /// At most `most` further values, and the input row of each. None are left when there are none.
+    /// Up to `most` further values, each with its input row. An empty result means the end.
     fn next_part(&mut self, most: usize) -> Result<(Vec<u32>, ArrayRef)>;
 
     /// One array for each row.

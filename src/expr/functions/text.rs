@@ -11,14 +11,14 @@ use std::borrow::Cow;
 use std::sync::LazyLock;
 use unicode_normalization::UnicodeNormalization;
 
-/// Bytes that a value may have, as in Postgres.
+/// The maximum size of a value, as in PostgreSQL.
 const MAX_BYTES: usize = 1 << 30;
 
 pub(super) fn too_long() -> Error {
     Error::user(SqlState::LIMIT_EXCEEDED, "requested length too large")
 }
 
-/// Checks that a text of so many bytes may be built, and then copied into its column.
+/// Reserves memory to build a string and copy it into its column.
 pub(super) fn reserve_text(bytes: usize) -> Result<()> {
     if bytes > MAX_BYTES { Err(too_long()) } else { memory::reserve(2 * bytes) }
 }
@@ -39,7 +39,7 @@ fn length(text: &str) -> usize {
     if text.is_ascii() { text.len() } else { text.chars().count() }
 }
 
-/// The first characters; a negative count leaves out so many at the end.
+/// The first `count` characters. A negative count drops that many from the end.
 fn left(text: &str, count: i32) -> &str {
     let count = if count < 0 { length(text).saturating_sub(count.unsigned_abs() as usize) } else { count as usize };
     &text[..byte_at(text, count)]
@@ -51,7 +51,7 @@ fn right(text: &str, count: i32) -> &str {
     &text[byte_at(text, skip)..]
 }
 
-/// Where a part starts and ends, counted from 0, of what starts at `from` (counted from 1, perhaps before the text) and is `count` long.
+/// The 0-based bounds of a substring. `from` is 1-based and may precede the text.
 pub(super) fn part(from: i32, count: Option<i32>) -> Result<(usize, usize)> {
     let start = i64::from(from) - 1;
     let end = match count {
@@ -76,7 +76,7 @@ fn overlay(text: &str, new: &str, from: i32, count: i32) -> Result<String> {
     Ok(format!("{}{new}{}", substring(text, 1, Some(from - 1))?, substring(text, after, None)?))
 }
 
-/// So many characters of `fill`, over and over.
+/// Repeats `fill` to `count` characters.
 fn filling(fill: &str, count: usize) -> Result<String> {
     if count.saturating_mul(4) > MAX_BYTES {
         return Err(too_long());
@@ -125,7 +125,7 @@ fn split_part<'a>(text: &'a str, at: &str, number: i32) -> Result<&'a str> {
     Ok(if number > 0 { text.split(at).nth(index) } else { text.rsplit(at).nth(index) }.unwrap_or(""))
 }
 
-/// A letter in the other case, where that is one letter.
+/// The case mapping of a character if it is a single character, else the character itself.
 fn one(mut letters: impl Iterator<Item = char>, letter: char) -> char {
     match (letters.next(), letters.next()) {
         (Some(one), None) => one,
@@ -170,7 +170,7 @@ fn chr(code: i32) -> Result<String> {
     }
 }
 
-/// A constant as it has to be written.
+/// Quotes a string as an SQL literal.
 pub fn quote_literal(text: &str) -> String {
     let quoted = text.replace('\'', "''");
     if text.contains('\\') { format!("E'{}'", quoted.replace('\\', "\\\\")) } else { format!("'{quoted}'") }
@@ -300,7 +300,7 @@ pub(super) fn all() -> Vec<Overload> {
         "unistr"(text: Text) -> Text { escaped(text) }
         "||"(left: Text, right: Text) -> Text { [left, right].concat() }
     };
-    // These take NULL for an answer.
+    // These functions are not strict.
     use super::types::Type;
     let list = |args, kernel| Overload {
         name: "string_to_array",

@@ -1,4 +1,4 @@
-//! The types that signatures are written in, and which of them Postgres casts by itself.
+//! The types of function signatures, and PostgreSQL's implicit casts between them.
 
 use crate::operators::types::common_type;
 use crate::pg_types::{NUMERIC, TIMESTAMP, timestamptz};
@@ -20,7 +20,7 @@ pub enum Type {
     Float8,
     /// NUMERIC of any precision.
     Numeric,
-    /// The same, with the digits that it has.
+    /// NUMERIC that keeps its precision and scale.
     Decimal,
     Text,
     Bytea,
@@ -35,9 +35,9 @@ pub enum Type {
     Jsonb,
     Vector,
     List(&'static Type),
-    /// An array of the same elements as the call's other arguments of such types.
+    /// `anyarray`.
     AnyArray,
-    /// An element of such an array.
+    /// `anyelement`.
     AnyElement,
     /// Anything but an array.
     AnyNonArray,
@@ -45,7 +45,7 @@ pub enum Type {
     Any,
 }
 
-/// What Postgres groups types by when it looks for a function (`pg_type.typcategory`).
+/// A type category for overload resolution (`pg_type.typcategory`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Category {
     Boolean,
@@ -59,7 +59,7 @@ pub(crate) enum Category {
 }
 
 impl Type {
-    /// The type of a value; `None`: of a list or of what signatures do not name.
+    /// `None` for lists and for types that signatures cannot name.
     pub(crate) fn of(data_type: &DataType) -> Option<Type> {
         Some(match data_type {
             DataType::Boolean => Type::Bool,
@@ -113,7 +113,7 @@ impl Type {
         }
     }
 
-    /// As documentation writes it.
+    /// The name used in the documentation.
     pub fn name(self) -> String {
         match self {
             Type::AnyArray => "anyarray".into(),
@@ -141,7 +141,7 @@ impl Type {
         matches!(self, Type::Bool | Type::Float8 | Type::Text | Type::Timestamptz | Type::Interval | Type::Inet)
     }
 
-    /// Whether a value is taken without a cast in the statement.
+    /// Whether `from` casts implicitly to this type.
     pub(crate) fn takes(self, from: &DataType) -> bool {
         use Type as T;
         match self {
@@ -170,7 +170,7 @@ impl Type {
             }
     }
 
-    /// Whether it is the type itself.
+    /// Whether the types match exactly.
     pub(crate) fn is(self, data_type: &DataType) -> bool {
         match (self, data_type) {
             (Type::List(element), DataType::List(f)) => element.is(f.data_type()),
@@ -193,7 +193,7 @@ pub(crate) fn common_element(found: Option<DataType>, next: &DataType) -> Option
     }
 }
 
-/// `(x, n)`: an element and its place.
+/// `(x, n)`: an element and its ordinal.
 pub(super) fn numbered_fields(element: &DataType) -> Fields {
     vec![Field::new("x", element.clone(), true), Field::new("n", DataType::Int32, true)].into()
 }

@@ -28,7 +28,7 @@ impl<'a> Texts<'a> {
         (!self.call.is_null(argument, row)).then(|| self.columns[argument].text(self.call.at(argument, row)))
     }
 
-    /// As a cast spells it: truth values are words.
+    /// The text that a cast gives, with booleans spelled out.
     fn cast(&self, argument: usize, row: usize) -> Option<String> {
         let text = self.get(argument, row)?;
         Some(match (&self.columns[argument], text.as_str()) {
@@ -166,7 +166,7 @@ fn count(call: &Call<'_>, of_null: bool) -> Result<ArrayRef> {
     Ok(Arc::new(Int32Array::from_iter_values(counted)))
 }
 
-/// Elements in one text; without a word for them NULLs are left out.
+/// Joins elements. NULLs are omitted unless a null string is given.
 fn array_to_string(call: &Call<'_>) -> Result<ArrayRef> {
     fn write(elements: &ArrayRef, by: &str, null: Option<&str>, first: &mut bool, out: &mut String) {
         if let DataType::List(_) = elements.data_type() {
@@ -195,7 +195,6 @@ fn array_to_string(call: &Call<'_>) -> Result<ArrayRef> {
     })
 }
 
-/// The elements of one list as a `VARIADIC` argument would give them are not told apart from others.
 pub(super) fn all() -> Vec<Overload> {
     let text = Returns::Type(Type::Text);
     let new = |name, args, variadic, returns, kernel| Overload { name, args, variadic, returns, kernel };

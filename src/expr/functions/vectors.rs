@@ -10,7 +10,7 @@ use eddyline_types::vector::{self, Distance, VectorBuilder, Vectors, check_opera
 use eddyline_types::{Error, Result, SqlState};
 use std::sync::Arc;
 
-/// The function that asks a model. Planners take its calls out of expressions; the first argument has the options of the endpoint.
+/// The embedding function. Planners extract its calls from expressions; the first argument holds the endpoint's options.
 pub const EMBEDDING: &str = "openai_embedding";
 
 struct Vector;

@@ -1,8 +1,9 @@
-//! The arithmetic operators, as Postgres has them: over all numbers, dates, times and intervals, failing where Postgres fails.
+//! Arithmetic operators on numbers, dates, times and intervals, with PostgreSQL's results and errors.
 //!
-//! The planner's own operators wrap integers, give infinity for `1.0 / 0`, and may be rewritten by rules that do not look at overflow, rounding or errors. So the SQL
-//! front end plans `+ - * / % ^` as functions that nobody else knows. Reading order: [`types`] (what operators there are), [`numeric`], [`time`], this
-//! file (the functions).
+//! DataFusion's operators wrap on integer overflow, return infinity for `1.0 / 0`, and are rewritten by rules that ignore overflow,
+//! rounding and errors. The SQL front end therefore plans `+ - * / % ^` as opaque functions.
+//!
+//! Reading order: [`types`] (type resolution), [`numeric`], [`time`], this file (the functions).
 
 pub mod numeric;
 pub mod time;
@@ -26,7 +27,7 @@ use std::hash::{Hash, Hasher};
 use std::sync::{Arc, LazyLock};
 use types::{Resolved, resolve};
 
-/// The operators.
+/// An arithmetic operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[allow(missing_docs)]
 pub enum Arithmetic {
@@ -54,7 +55,7 @@ impl Arithmetic {
         }
     }
 
-    /// As it is written.
+    /// The SQL symbol.
     pub fn symbol(self) -> &'static str {
         match self {
             Arithmetic::Add => "+",
@@ -71,12 +72,12 @@ impl Arithmetic {
         self.function().call(vec![left, right])
     }
 
-    /// The operator that a function is.
+    /// The operator that a function implements.
     pub fn of(function: &ScalarUDF) -> Option<Arithmetic> {
         Arithmetic::ALL.into_iter().find(|op| op.name() == function.name())
     }
 
-    /// The function behind the operator.
+    /// The function that implements the operator.
     pub fn function(self) -> Arc<ScalarUDF> {
         static ALL: LazyLock<Vec<Arc<ScalarUDF>>> = LazyLock::new(|| {
             let function = |op| Arc::new(ScalarUDF::from(Function { op, signature: Signature::any(2, Volatility::Immutable) }));
@@ -86,7 +87,7 @@ impl Arithmetic {
     }
 }
 
-/// A whole number of any size.
+/// A decimal that holds any integer type.
 const WHOLE: DataType = DataType::Decimal128(38, 0);
 
 #[derive(Debug, PartialEq, Eq)]
@@ -95,7 +96,7 @@ struct Function {
     signature: Signature,
 }
 
-/// The signature is the same for all, and long chains are hashed again and again.
+/// Skips the signature: it is the same for all operators, and long chains are hashed repeatedly.
 impl Hash for Function {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.op.hash(state);
@@ -122,7 +123,7 @@ fn external(error: Error) -> DataFusionError {
     DataFusionError::External(Box::new(error))
 }
 
-/// 42883.
+/// The error for an undefined operator (42883).
 pub fn no_operator(left: &DataType, symbol: &str, right: &DataType) -> Error {
     let message = format!("operator does not exist: {} {symbol} {}", pg_types::name(left), pg_types::name(right));
     Error::user(SqlState::UNDEFINED_FUNCTION, message)
@@ -143,7 +144,7 @@ impl ScalarUDFImpl for Function {
 
     fn schema_name(&self, args: &[Expr]) -> Result<String> {
         match args {
-            // The planner asks for the name of every part of an expression again and again: spelled out, long chains would cost their cube.
+            // The planner repeatedly requests the name of every subexpression, so full names would take cubic time on long chains.
             [left, right] if is_large(args) => {
                 let mut hasher = std::hash::DefaultHasher::new();
                 (left, right).hash(&mut hasher);
@@ -193,7 +194,7 @@ impl ScalarUDFImpl for Function {
     }
 }
 
-/// One side: a value per row, or one for all.
+/// A column or a constant.
 struct Operand {
     array: ArrayRef,
     is_constant: bool,
@@ -271,7 +272,7 @@ fn apply(op: Arithmetic, left: &Operand, right: &Operand, result: &DataType) -> 
     }
 }
 
-/// Whether a moment is before or after all others: Arrow knows none.
+/// Whether any value is infinite, which Arrow's kernels do not support.
 fn has_infinite(moments: &Operand) -> bool {
     let moments = moments.array.as_primitive::<TimestampMicrosecondType>();
     moments.values().iter().any(|t| matches!(*t, i64::MIN | i64::MAX))
@@ -293,7 +294,7 @@ fn vectorised(op: Arithmetic, left: &Operand, right: &Operand, result: &DataType
     refuse_float_overflow::<Float32Type>(left, right, &array)?;
     refuse_float_overflow::<Float64Type>(left, right, &array)?;
     if *result == DataType::Float64 && matches!(op, Arithmetic::Multiply | Arithmetic::Divide | Arithmetic::Modulo) {
-        // There is no negative zero.
+        // Normalizes negative zero.
         let values = array.as_primitive::<Float64Type>().clone();
         drop(array);
         return Ok(Arc::new(values.unary_mut(|v| v + 0.0).unwrap_or_else(|shared| shared.unary(|v| v + 0.0))));
@@ -352,7 +353,7 @@ where
     Ok(())
 }
 
-/// Arrow checks integer divisors only. A NULL dividend saves its row, as in Postgres.
+/// Arrow checks only integer divisors. A NULL dividend gives NULL instead of an error, as in PostgreSQL.
 fn refuse_float_zero(left: &Operand, right: &Operand) -> Result<(), ArrowError> {
     let divisors = &right.array;
     let is_zero = |i: usize| match divisors.data_type() {

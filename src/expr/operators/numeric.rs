@@ -24,7 +24,7 @@ pub fn checked(value: i256) -> Result<i256, ArrowError> {
     if value.wrapping_abs() < pow10(76) && value != i256::MIN { Ok(value) } else { Err(overflow()) }
 }
 
-/// A value without the zeros at the end of its digits, and how many digits are left after the point.
+/// Strips trailing zeros. Returns the value and its remaining scale.
 pub(crate) fn trimmed(mut value: i256) -> (i256, u32) {
     if value == i256::ZERO {
         return (value, 0);
@@ -43,7 +43,7 @@ pub(crate) fn trimmed(mut value: i256) -> (i256, u32) {
 pub(crate) fn divide_rounded(value: i256, divisor: i256) -> i256 {
     let (quotient, rest) = (value.wrapping_div(divisor), value.wrapping_rem(divisor));
     let (rest, half) = (rest.wrapping_abs(), divisor.wrapping_abs());
-    // Twice the rest may not fit where the divisor is near the end of the range.
+    // Doubling the remainder could overflow for a very large divisor.
     if rest < half.wrapping_sub(rest) {
         return quotient;
     }
@@ -61,7 +61,7 @@ fn from_scaled(value: i256, scale: u32) -> Result<i256, ArrowError> {
     }
 }
 
-/// A whole number.
+/// Converts an integer.
 pub fn whole(value: i64) -> Result<i256, ArrowError> {
     i256::from_i128(i128::from(value)).checked_mul(pow10(SCALE)).ok_or_else(overflow).and_then(checked)
 }
@@ -78,7 +78,7 @@ pub fn multiply(a: i256, b: i256) -> Result<i256, ArrowError> {
         if let Some(product) = a.checked_mul(b) {
             return from_scaled(product, sa + sb);
         }
-        // More digits than 256 bits hold: those that no result shows go first.
+        // The product exceeds 256 bits: first drop digits beyond the result's scale.
         if sa + sb <= SCALE {
             return Err(overflow());
         }
@@ -88,7 +88,7 @@ pub fn multiply(a: i256, b: i256) -> Result<i256, ArrowError> {
     }
 }
 
-/// The weight of a number's first group of four digits, and that group: what Postgres goes by.
+/// The weight and value of the first base-10000 digit, from which PostgreSQL derives a quotient's scale.
 pub(crate) fn first_group(value: i256, scale: u32) -> (i32, i32) {
     let digits = value.wrapping_abs().to_string();
     let before = digits.len() as i32 - scale as i32;
@@ -113,7 +113,7 @@ fn quotient_scale(a: (i256, u32), b: (i256, u32)) -> u32 {
     scale.max(a.1).max(b.1).min(SCALE)
 }
 
-/// A quotient of constants as a decimal with the digits that Postgres shows; `None`: they are not to be shown so.
+/// Divides constants into a decimal with PostgreSQL's display scale; `None` if that does not apply.
 pub fn constant_quotient(a: &ScalarValue, b: &ScalarValue) -> Option<ScalarValue> {
     let is_number = |v: &ScalarValue| v.data_type().is_integer() || v.data_type().is_decimal();
     let is_fraction = a.data_type().is_decimal() || b.data_type().is_decimal();
@@ -155,10 +155,10 @@ pub fn divide(a: i256, b: i256) -> Result<i256, ArrowError> {
     from_scaled(quotient, scale)
 }
 
-/// The largest whole number whose square is not above a positive value.
+/// The integer square root of a positive value.
 pub(crate) fn whole_root(value: i256) -> i256 {
     let two = i256::from_i128(2);
-    // Above the root, from where Newton's steps only go down.
+    // Start above the root, where Newton's method decreases monotonically.
     let bits = 256 - value.leading_zeros();
     let mut root = i256::ONE << (bits / 2 + 1) as u8;
     loop {
@@ -177,7 +177,7 @@ pub fn root(a: i256, b: i256) -> Result<i256, ArrowError> {
     if quotient <= i256::ZERO {
         return Ok(i256::ZERO);
     }
-    // Digits that are there to be had: two of the value for each of the root.
+    // Scale up as far as possible: each digit of the root needs two of the value.
     let mut more = 0;
     let mut value = quotient;
     while more < SCALE
@@ -190,13 +190,13 @@ pub fn root(a: i256, b: i256) -> Result<i256, ArrowError> {
     from_scaled(if scale > digits { divide_rounded(root, pow10(scale - digits)) } else { root }, scale.min(digits))
 }
 
-/// [`divide`] for whole numbers, as sums and counts are: without 256 bits where the divisor is not huge.
+/// [`divide`] for integers such as sums and counts. Avoids 256-bit arithmetic unless the divisor is very large.
 pub fn divide_whole(a: i128, b: i128) -> Result<i256, ArrowError> {
     if b == 0 {
         return Err(ArrowError::DivideByZero);
     }
     let (dividend, divisor) = (a.unsigned_abs(), b.unsigned_abs());
-    // Digits that are made at a time: the rest has room for them.
+    // Digits per step, chosen so that the scaled remainder cannot overflow.
     const STEP: u32 = 18;
     if dividend == 0 || divisor > 100_000_000_000_000_000_000 {
         let wide = |v: i128| i256::from_i128(v).checked_mul(pow10(SCALE)).ok_or_else(overflow);
@@ -273,7 +273,7 @@ pub fn power(a: i256, b: i256) -> Result<i256, ArrowError> {
         let result = if exponent < 0 { wide_quotient(one, result) } else { result };
         return Ok(rounded(result, trimmed(a).1.max(16)));
     }
-    // Digits of the result before the point decide how many there are behind it.
+    // The result's magnitude determines its scale.
     let before = to_double(a).ln() * to_double(b) / std::f64::consts::LN_10;
     if before >= 38.0 {
         return Err(overflow());
@@ -288,7 +288,7 @@ fn power_digits(logarithm: f64, base: i256) -> u32 {
     wanted.max(trimmed(base).1).min(SCALE)
 }
 
-/// `a / b` with all digits that there are.
+/// `a / b` at full precision.
 pub(crate) fn wide_quotient(a: i256, b: i256) -> i256 {
     if b == i256::ZERO {
         return i256::ZERO;
@@ -303,7 +303,7 @@ pub(crate) fn wide_quotient(a: i256, b: i256) -> i256 {
     result
 }
 
-/// A value with so many digits after the point.
+/// Rounds to `digits` fractional digits.
 pub(crate) fn rounded(value: i256, digits: u32) -> i256 {
     let unit = pow10(SCALE - digits.min(SCALE));
     divide_rounded(value, unit).wrapping_mul(unit)

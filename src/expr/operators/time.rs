@@ -1,4 +1,4 @@
-//! Arithmetic of dates, times and intervals that Arrow's kernels lack or do otherwise than Postgres.
+//! Date, time and interval arithmetic where Arrow's kernels are missing or differ from PostgreSQL.
 
 use arrow::datatypes::IntervalMonthDayNano;
 use arrow::error::ArrowError;
@@ -16,7 +16,7 @@ fn out_of_range() -> ArrowError {
     ArrowError::ArithmeticOverflow("interval".into())
 }
 
-/// The time from one moment to another: whole days, and the rest.
+/// The difference of two timestamps, as days and time.
 pub fn between(later: i64, earlier: i64) -> Result<IntervalMonthDayNano, ArrowError> {
     if [later, earlier].iter().any(|t| matches!(*t, i64::MIN | i64::MAX)) {
         return Err(out_of_range());
@@ -31,7 +31,7 @@ pub fn between_times(later: i64, earlier: i64) -> IntervalMonthDayNano {
     IntervalMonthDayNano::new(0, 0, (later - earlier) * 1000)
 }
 
-/// A moment moved by months (to their last day if they are too short), then by days, then by the rest. One before or after all others stays.
+/// Shifts a timestamp by months (clamped to the month's last day), then days, then time. Infinities are unchanged.
 pub fn move_moment(time: i64, by: IntervalMonthDayNano, forward: bool) -> Result<i64, ArrowError> {
     if matches!(time, i64::MIN | i64::MAX) {
         return Ok(time);
@@ -52,7 +52,7 @@ pub fn move_moment(time: i64, by: IntervalMonthDayNano, forward: bool) -> Result
     days.checked_mul(DAY_MICROS).and_then(|d| d.checked_add(rest)?.checked_add(sign * (by.nanoseconds / 1000))).ok_or_else(out_of_range)
 }
 
-/// A time of day moved on, around midnight; months and days of the interval do not count.
+/// Shifts a time of day, wrapping at midnight. Months and days are ignored.
 pub fn move_time(time: i64, by: IntervalMonthDayNano, forward: bool) -> i64 {
     let micros = by.nanoseconds / 1000 % DAY_MICROS;
     (time + if forward { micros } else { -micros }).rem_euclid(DAY_MICROS)
@@ -63,7 +63,7 @@ fn rounded(value: f64) -> f64 {
     (value * 1e6).round_ties_even() / 1e6
 }
 
-/// An interval times a number; what is left of months and days goes down to days of 24 hours, months having 30 of them.
+/// Multiplies an interval. Fractional months carry into days at 30 each, and fractional days into time at 24 hours each.
 pub fn scale(value: IntervalMonthDayNano, factor: f64) -> Result<IntervalMonthDayNano, ArrowError> {
     let (months, days) = (f64::from(value.months) * factor, f64::from(value.days) * factor);
     let whole = |v: f64| if (-2_147_483_648.0..2_147_483_648.0).contains(&v) { Ok(v as i32) } else { Err(out_of_range()) };
@@ -86,7 +86,7 @@ pub fn span(value: IntervalMonthDayNano) -> i128 {
     (i128::from(value.months) * 30 + i128::from(value.days)) * 86_400_000_000_000 + i128::from(value.nanoseconds)
 }
 
-/// An interval of the same length with less than 30 days and 24 hours beside its months, all of one sign.
+/// Normalizes an interval to under 30 days and under 24 hours, with one sign for all fields.
 pub fn justify(value: IntervalMonthDayNano) -> Result<IntervalMonthDayNano, ArrowError> {
     let day = 86_400_000_000_000;
     let span = span(value);

@@ -1,4 +1,4 @@
-//! Which operand types an arithmetic operator takes, and what it gives: Postgres' operators.
+//! Operand and result types of arithmetic operators, as in PostgreSQL.
 
 use super::Arithmetic;
 use crate::pg_types::{NUMERIC, TIMESTAMP};
@@ -8,7 +8,7 @@ use eddyline_types::{map, network};
 const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
 const TIME: DataType = DataType::Time64(TimeUnit::Microsecond);
 
-/// Types that the operands are cast to, and the result's.
+/// The types that the operands are cast to, and the result type.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Resolved {
     pub left: DataType,
@@ -22,7 +22,7 @@ impl Resolved {
     }
 }
 
-/// Digits before and after the point of an exact number; `None`: it is none. NUMERIC without precision has 38 of each.
+/// The integer and fractional digits of an exact numeric type; `None` for other types. Unconstrained NUMERIC has 38 of each.
 fn digits(of: &DataType) -> Option<(i16, i16)> {
     Some(match of {
         DataType::Int8 | DataType::UInt8 => (3, 0),
@@ -37,7 +37,7 @@ fn digits(of: &DataType) -> Option<(i16, i16)> {
     })
 }
 
-/// A decimal with so many digits, NUMERIC if it needs more than 38.
+/// A decimal with these digits, or unconstrained NUMERIC above 38.
 fn decimal(before: i16, after: i16) -> DataType {
     match (u8::try_from(before + after), i8::try_from(after)) {
         (Ok(precision @ 1..=38), Ok(scale)) => DataType::Decimal128(precision, scale),
@@ -92,7 +92,7 @@ pub fn common_type(left: &DataType, right: &DataType) -> Option<DataType> {
     })
 }
 
-/// The type that a constant in quotes takes beside a value: an exact number keeps its own digits.
+/// The type of a string literal whose other operand has type `of`. An exact number keeps its own precision and scale.
 pub fn beside(text: &str, of: &DataType) -> DataType {
     let DataType::Decimal128(..) = of else { return of.clone() };
     let number = text.trim().trim_start_matches(['-', '+']);
@@ -104,7 +104,7 @@ pub fn beside(text: &str, of: &DataType) -> DataType {
     common_type(of, &own).unwrap_or(NUMERIC)
 }
 
-/// What an operator does with two types; `None`: there is no such operator.
+/// Resolves an operator for two operand types; `None` if it does not exist.
 pub fn resolve(op: Arithmetic, left: &DataType, right: &DataType) -> Option<Resolved> {
     use DataType as T;
     let (left, right) = match (left, right) {
@@ -120,7 +120,7 @@ pub fn resolve(op: Arithmetic, left: &DataType, right: &DataType) -> Option<Reso
         return numbers(op, left, right);
     }
     times(op, left, right).or_else(|| match op {
-        // The same the other way round.
+        // Commutative: try the operands swapped.
         Arithmetic::Add | Arithmetic::Multiply => {
             times(op, right, left).map(|r| Resolved { left: r.right, right: r.left, result: r.result })
         }

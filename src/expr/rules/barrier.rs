@@ -9,7 +9,7 @@ use datafusion::logical_expr::utils::{conjunction, split_conjunction_owned};
 use datafusion::logical_expr::{BinaryExpr, Expr, Filter, LogicalPlan, Operator};
 use std::sync::Arc;
 
-/// Whether filters read a barrier.
+/// Whether the plan is a filter over a security barrier.
 pub(super) fn is_filtered(plan: &LogicalPlan) -> bool {
     let LogicalPlan::Filter(filter) = plan else { return false };
     matches!(&*filter.input, LogicalPlan::SubqueryAlias(alias) if alias.alias.table() == SECURITY_BARRIER) || is_filtered(&filter.input)
@@ -51,7 +51,7 @@ fn is_leakproof(condition: &Expr, input: &LogicalPlan) -> bool {
     }
 }
 
-/// Whether a column of a plan is a relation's. In a pushed condition, a computed one would be evaluated on hidden rows.
+/// Whether a column is stored rather than computed. A pushed condition would evaluate a computed one on hidden rows.
 fn is_stored(column: &Column, plan: &LogicalPlan) -> bool {
     let Some(at) = plan.schema().maybe_index_of_column(column) else { return false };
     match plan {

@@ -4,7 +4,7 @@ use super::AvroSchema;
 use super::schema::{AvroType, Kind};
 use crate::logical::Logical;
 
-/// Records below this depth are JSONB, which also ends those that hold themselves.
+/// Records below this depth become JSONB, which also terminates recursive types.
 const STRUCT_DEPTH: usize = 3;
 
 impl AvroSchema {

@@ -9,11 +9,11 @@ use std::io::Read;
 
 const MAGIC: &[u8] = b"Obj\x01";
 const MARKER_BYTES: usize = 16;
-/// The longest start of a block: its count and its size.
+/// The maximum size of a block header: its count and its size.
 pub const BLOCK_HEAD_BYTES: usize = 20;
 const CODECS: [&str; 4] = ["null", "deflate", "snappy", "zstandard"];
 
-/// What the header says.
+/// A parsed container header.
 pub struct Container {
     /// Reads the records.
     pub reader: AvroReader,
@@ -49,7 +49,7 @@ impl Container {
         Ok(u64::try_from(size).map_err(|_| malformed("a length is negative"))? + (before - head.len() + MARKER_BYTES) as u64)
     }
 
-    /// The number of a block's records, and their bytes, of at most `limit`.
+    /// Decompresses a block to at most `limit` bytes. Returns its record count and data.
     pub fn records(&self, mut block: &[u8], limit: u64) -> Result<(u64, Vec<u8>)> {
         let count = u64::try_from(integer(&mut block)?).map_err(|_| malformed("a count is negative"))?;
         let data = bytes(&mut block)?;
@@ -78,7 +78,7 @@ impl Container {
         if records.len() as u64 > limit {
             return Err(too_large(limit));
         }
-        // Records may take no bytes, and reading must still end.
+        // Records can have zero size, so their count must be bounded.
         if count > records.len() as u64 + (1 << 20) { Err(malformed("a block has more records than bytes")) } else { Ok((count, records)) }
     }
 }

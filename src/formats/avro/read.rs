@@ -1,4 +1,4 @@
-//! Avro's binary encoding to rows. Fields match columns by name, so every version of a schema is read by itself; the rest is skipped.
+//! Decodes Avro's binary encoding into rows. Fields match columns by name, so no reader schema is needed; other fields are skipped.
 
 use super::AvroSchema;
 use super::schema::{AvroType, Kind, MAX_DEPTH};
@@ -8,19 +8,19 @@ use crate::logical::Logical;
 use eddyline_types::{Error, Result, SqlState};
 use std::borrow::Cow;
 
-/// Values that a record may have beyond four per byte: some types take no bytes, and reading must still end.
+/// Values allowed per record beyond four per byte. Some types have zero size, so their count must be bounded.
 const FREE_VALUES: usize = 100_000;
 
-/// A schema and where the fields of its records go.
+/// A writer schema and the mapping of its fields to columns.
 #[derive(Debug)]
 pub struct AvroReader {
     schema: AvroSchema,
-    /// By record, and whether it fills any column.
+    /// For each record type: its mapping, and whether it fills any column.
     bindings: Vec<(Binding, bool)>,
     fingerprint: std::sync::OnceLock<u64>,
 }
 
-/// A value that stands for a row, behind its union.
+/// An encoded row, with its union branch resolved.
 pub struct AvroRecord<'a> {
     reader: &'a AvroReader,
     of: &'a AvroType,
@@ -88,7 +88,7 @@ impl AvroReader {
 }
 
 impl<'a> AvroRecord<'a> {
-    /// Gives the row the fields, and returns how many bytes follow the record.
+    /// Fills a row from the record. Returns the number of trailing bytes.
     pub fn fill(&self, row: &mut Row<'_>) -> Result<usize, Problem> {
         let schema = &self.reader.schema;
         let mut cursor = Cursor::new(schema, self.bytes);
@@ -119,7 +119,7 @@ impl<'a> AvroRecord<'a> {
         Ok(cursor.rest.len())
     }
 
-    /// The same where nothing may follow.
+    /// Fills a row and rejects trailing bytes.
     #[inline]
     pub(crate) fn fill_whole(&self, row: &mut Row<'_>) -> Result<(), Problem> {
         if self.fill(row)? == 0 { Ok(()) } else { Err(of_record(malformed("bytes follow the record"))) }
@@ -173,7 +173,7 @@ pub(super) fn take<'a>(rest: &mut &'a [u8], count: usize) -> Result<&'a [u8]> {
     rest.split_off(..count).ok_or_else(cut)
 }
 
-/// Consumes a length and so many bytes.
+/// Consumes a length-prefixed value.
 #[inline]
 pub(super) fn bytes<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8]> {
     let length = usize::try_from(integer(rest)?).map_err(|_| malformed("a length is negative"))?;
@@ -188,7 +188,7 @@ pub(crate) fn bytes_and_integer(mut rest: &[u8]) -> Result<(&[u8], i64)> {
 struct Cursor<'a> {
     schema: &'a AvroSchema,
     rest: &'a [u8],
-    /// Members of arrays, maps and records that may still come.
+    /// The remaining budget of array, map and record members.
     budget: usize,
 }
 
@@ -198,7 +198,7 @@ impl<'a> Cursor<'a> {
         Cursor { schema, rest, budget: rest.len().saturating_mul(4).saturating_add(FREE_VALUES) }
     }
 
-    /// The type of the next value, behind a union.
+    /// The type of the next value, with its union branch resolved.
     #[inline]
     fn branch(&mut self, of: &'a AvroType) -> Result<&'a AvroType> {
         let Kind::Union(branches) = &of.kind else { return Ok(of) };
@@ -247,7 +247,7 @@ impl<'a> Cursor<'a> {
         Ok(())
     }
 
-    /// Gives a column the next value. The commonest types need no [`Datum`].
+    /// Decodes the next value into a column. The most common types bypass [`Datum`].
     #[inline]
     fn set(&mut self, of: &'a AvroType, at: usize, row: &mut Row<'_>) -> Result<(), Problem> {
         let of = self.branch(of).map_err(of_record)?;

@@ -1,6 +1,6 @@
 //! Avro schemas.
 //!
-//! Parsed here and not by a library: what tells Debezium's times and decimals apart stands in attributes that libraries drop.
+//! The parser is our own because libraries drop the attributes that identify Debezium's time and decimal types.
 
 use crate::SchemaSource;
 use crate::logical::Logical;
@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Nesting that a schema or a value may have.
+/// The maximum nesting of a schema or value.
 pub(super) const MAX_DEPTH: usize = 100;
 
 /// A schema.
@@ -34,7 +34,7 @@ pub(super) struct AvroField {
     pub(super) default: Option<String>,
 }
 
-/// A type and what its values stand for.
+/// A physical type and its logical type.
 #[derive(Clone, Debug)]
 pub(super) struct AvroType {
     pub(super) kind: Kind,
@@ -56,7 +56,7 @@ pub(super) enum Kind {
     Array(Box<AvroType>),
     Map(Box<AvroType>),
     Union(Vec<AvroType>),
-    /// By its place among the records: they may hold themselves.
+    /// An index into the schema's records, which allows recursive types.
     Record(usize),
 }
 
@@ -81,13 +81,13 @@ impl AvroType {
         if let Kind::Union(branches) = &self.kind { branches } else { std::slice::from_ref(self) }
     }
 
-    /// The only one of them besides null.
+    /// The only non-null branch.
     pub(super) fn only_branch(&self) -> Option<&AvroType> {
         let mut others = self.branches().iter().filter(|branch| !matches!(branch.kind, Kind::Null));
         others.next().filter(|_| others.next().is_none())
     }
 
-    /// The records among them.
+    /// The branches that are records.
     pub(super) fn records(&self) -> impl Iterator<Item = usize> {
         self.branches().iter().filter_map(|branch| if let Kind::Record(at) = branch.kind { Some(at) } else { None })
     }
@@ -233,7 +233,7 @@ fn full_name(name: &str, space: &str) -> String {
     if name.contains('.') || space.is_empty() { name.to_owned() } else { format!("{space}.{name}") }
 }
 
-/// What Kafka Connect's names and Avro's logical types say of a value.
+/// The logical type from a Kafka Connect name or Avro's `logicalType`.
 fn logical(attributes: &Map<String, Value>) -> Logical {
     let text = |name: &str| attributes.get(name).and_then(Value::as_str).unwrap_or_default();
     let number = |name: &str, parameter: &str| {

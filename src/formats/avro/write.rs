@@ -1,4 +1,4 @@
-//! Rows as Avro: a schema for some columns, and values in the binary encoding of any schema that can hold them.
+//! Avro output: derives a schema from columns, and encodes rows with any compatible schema.
 
 use super::AvroSchema;
 use super::schema::{AvroType, Kind, MAX_DEPTH};
@@ -71,7 +71,7 @@ fn put_bytes(bytes: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(bytes);
 }
 
-/// A count in another unit. What that cannot show is cut off.
+/// Converts a count to another unit, dropping excess precision.
 fn rescaled(count: i64, from: Ticks, to: Ticks) -> Option<i64> {
     if matches!(count, i64::MIN | i64::MAX) {
         return Some(count);
@@ -101,7 +101,7 @@ impl AvroSchema {
         Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, problem))
     }
 
-    /// Appends a record. A schema that is no record takes the only field.
+    /// Appends a record. A non-record schema encodes the only field.
     pub fn write(&self, record: &Datum<'_>, out: &mut Vec<u8>) -> Result<()> {
         match record {
             Datum::Record(fields) if fields.len() == 1 && self.root.records().next().is_none() => {

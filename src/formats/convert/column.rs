@@ -21,14 +21,14 @@ const DAYS_BELOW: u64 = 3_000_000;
 /// Bytes of an input function's message that are kept: it quotes the whole value.
 const MESSAGE_BYTES: usize = 240;
 
-/// See the module's documentation.
+/// Converts values to a column's type and buffers them.
 pub struct Column {
     pub(super) name: String,
     pub(super) data_type: DataType,
     pub(super) values: Values,
     /// NULL is refused.
     is_required: bool,
-    /// The array may hold NULL. After SET NOT NULL that is so although NULL is refused.
+    /// The Arrow field's nullability. It stays true after SET NOT NULL.
     nullable: bool,
     length: Option<TextLength>,
     declared: Option<Arc<DeclaredType>>,
@@ -52,7 +52,7 @@ impl Column {
         }
     }
 
-    /// Values that it has.
+    /// The number of values.
     #[inline]
     pub fn len(&self) -> usize {
         self.count
@@ -73,7 +73,7 @@ impl Column {
         if let Values::List(_, items) = &self.values { Some(items) } else { None }
     }
 
-    /// An error of a value, with the column's name in front.
+    /// Prefixes a value's error with the column name.
     #[cold]
     pub fn problem(&self, error: Error) -> Problem {
         let message = error.message();
@@ -123,7 +123,7 @@ impl Column {
         }
     }
 
-    /// Appends NULL, if the column takes it.
+    /// Appends NULL, if the column allows it.
     pub fn push_null(&mut self) -> Result<()> {
         if self.is_required {
             let message = format!("null value in column \"{}\" violates not-null constraint", self.name);
@@ -133,7 +133,7 @@ impl Column {
         Ok(())
     }
 
-    /// Appends a value that nobody reads, such as one beside the key of a delete.
+    /// Appends a filler value that is never read, such as a non-key column of a delete.
     pub fn push_blank(&mut self) {
         self.values.push_nothing();
         self.valid.append(!self.nullable);
@@ -158,7 +158,7 @@ impl Column {
         self.pushed()
     }
 
-    /// The same for text that has no zero byte.
+    /// Appends text that is known to contain no NUL byte.
     #[inline]
     pub(crate) fn push_str(&mut self, text: &str) -> Result<()> {
         match &mut self.values {
@@ -384,7 +384,7 @@ impl Column {
         datum.mismatch(&sql_types::sql_name(&self.data_type))
     }
 
-    /// Keeps so many values.
+    /// Keeps the first `rows` values.
     pub(super) fn truncate(&mut self, rows: usize) {
         self.count = self.count.min(rows);
         self.values.truncate(self.count);

@@ -1,4 +1,4 @@
-//! Rows being decoded.
+//! Builds a batch from decoded rows.
 //!
 //! Invariant between rows: every column holds exactly [`Columns::rows`] values. All that a decoder knows of one row is in its [`Row`], so
 //! nothing can leak into the next one.
@@ -20,13 +20,13 @@ use std::sync::Arc;
 /// Values of a DEFAULT that are computed at once.
 const DEFAULT_ROWS: usize = 128;
 
-/// Evaluates a column's DEFAULT so many times.
+/// Evaluates a column's DEFAULT for a number of rows.
 pub type DefaultValues = Arc<dyn Fn(usize) -> Result<ArrayRef> + Send + Sync>;
 
-/// By column name.
+/// DEFAULT expressions by column name.
 pub type Defaults = BTreeMap<String, DefaultValues>;
 
-/// A column and its part in the row.
+/// A column and its decoding state.
 struct Slot {
     column: Column,
     is_key: bool,
@@ -37,7 +37,7 @@ struct Slot {
     unused: Vec<Option<String>>,
     /// Records of the [`FieldSample`] that had no field for it.
     absent: u64,
-    /// The schema of one of them had an optional field for it.
+    /// The schema of one such record declared an optional field for the column.
     is_declared: bool,
 }
 
@@ -54,11 +54,11 @@ impl Slot {
     }
 }
 
-/// See the module's documentation.
+/// Accumulates decoded rows, each atomically, into a batch.
 pub struct Columns {
     schema: SchemaRef,
     slots: Vec<Slot>,
-    /// The names by which fields find the columns; none for those that records do not fill.
+    /// Column names for field matching; `None` for columns that records do not fill.
     names: Vec<Option<String>>,
     has_paths: bool,
     rows: usize,
@@ -109,7 +109,7 @@ impl Columns {
         &self.names
     }
 
-    /// Appends the row that `fill` gives values, or nothing if it fails. Columns without a value get their default.
+    /// Appends the row that `fill` sets, or nothing if it fails. Unset columns get their default.
     #[inline]
     pub fn append<E: From<Problem>>(&mut self, fill: impl FnOnce(&mut Row<'_>) -> Result<(), E>) -> Result<(), E> {
         let Columns { slots, names, has_paths, rows, sample, .. } = self;
@@ -129,7 +129,7 @@ impl Columns {
         Ok(())
     }
 
-    /// What the records since the last call had, and what they gave each column that records fill.
+    /// The field sample since the last call, and the usage of each column that records fill.
     pub(super) fn take_field_sample(&mut self) -> (FieldSample, Vec<ColumnUse<'_>>) {
         let sample = std::mem::take(&mut self.sample);
         let uses = self.slots.iter_mut().zip(&self.names).filter_map(|(slot, name)| {
@@ -141,14 +141,14 @@ impl Columns {
         (sample, uses)
     }
 
-    /// Keeps so many rows.
+    /// Keeps the first `rows` rows.
     pub(crate) fn truncate(&mut self, rows: usize) {
         self.slots.iter_mut().for_each(|slot| slot.column.truncate(rows));
         self.actions.truncate(rows);
         self.rows = rows;
     }
 
-    /// Changes what a row does that is no [`action::PUT`].
+    /// Changes the action of a row that is not an [`action::PUT`].
     pub(crate) fn set_action(&mut self, row: usize, action: i64) {
         self.actions[row] = action;
     }
@@ -166,7 +166,7 @@ impl Columns {
     /// The same with each row's [`action`], unless all are [`action::PUT`].
     pub fn finish_changes(&mut self) -> Result<(RecordBatch, Option<Vec<i64>>)> {
         let options = RecordBatchOptions::new().with_row_count(Some(std::mem::take(&mut self.rows)));
-        // `now()` must not grow old.
+        // Cached defaults such as `now()` must not go stale.
         self.slots.iter_mut().for_each(|slot| slot.unused.clear());
         let arrays = self.slots.iter_mut().map(|slot| slot.column.finish()).collect::<Result<Vec<_>>>()?;
         let actions = Some(std::mem::take(&mut self.actions)).filter(|actions| !actions.is_empty());
@@ -174,7 +174,7 @@ impl Columns {
     }
 }
 
-/// The row that is being decoded. Of two values for a column the last one counts.
+/// The row being decoded. If a column is set twice, the last value wins.
 pub struct Row<'a> {
     slots: &'a mut [Slot],
     names: &'a [Option<String>],
@@ -182,7 +182,7 @@ pub struct Row<'a> {
     has_paths: bool,
     index: usize,
     action: i64,
-    /// Only key columns without a value are wanted.
+    /// Only unset key columns are read.
     only_key: bool,
     placeholder: Option<Placeholder>,
 }
@@ -212,13 +212,13 @@ impl<'a> Row<'a> {
         self.slots[at].column.len() > self.index
     }
 
-    /// Whether a value for a column is of use.
+    /// Whether a column needs a value.
     #[inline]
     pub fn wants(&self, at: usize) -> bool {
         !self.only_key || self.slots[at].is_key && !self.has(at)
     }
 
-    /// The column of a name, and whether the case is the same. Fields mostly come in the order of the columns, so `hint` is tried first.
+    /// Finds a column by name, and says whether the case matches. Fields usually follow column order, so `hint` is tried first.
     #[inline]
     pub(crate) fn find(&self, name: &str, hint: usize) -> Option<(usize, bool)> {
         if self.names.get(hint).is_some_and(|known| known.as_deref() == Some(name)) {
@@ -226,14 +226,14 @@ impl<'a> Row<'a> {
         }
         let exact = self.names.iter().position(|known| known.as_deref() == Some(name)).map(|at| (at, true));
         exact.or_else(|| {
-            // Every field that no column reads comes here, in every record.
+            // Hot path: reached for every unused field of every record.
             let is_ascii = name.is_ascii();
             let is_same = |known: &String| if is_ascii { known.eq_ignore_ascii_case(name) } else { is_same_folded(name, known) };
             Some((self.names.iter().position(|known| known.as_ref().is_some_and(is_same))?, false))
         })
     }
 
-    /// Takes note of a field that no column reads. Its path is `prefix` and `name`.
+    /// Records an unused field, whose path is `prefix` and `name`.
     #[inline]
     pub(crate) fn note_unused(&mut self, prefix: &str, name: &str) {
         match prefix {
@@ -243,7 +243,7 @@ impl<'a> Row<'a> {
         }
     }
 
-    /// Takes note of the fields of the record's schema.
+    /// Records the fields of the record's schema.
     #[inline]
     pub(crate) fn note_schema<'f>(&mut self, fields: impl Iterator<Item = &'f str>, binding: &Binding) {
         if self.only_key || !self.sample.is_due() {
@@ -257,7 +257,7 @@ impl<'a> Row<'a> {
         }
     }
 
-    /// Gives a column its value by one of [`Column`]'s methods.
+    /// Sets a column through one of [`Column`]'s methods.
     #[inline]
     pub(crate) fn set_by(&mut self, at: usize, push: impl FnOnce(&mut Column) -> Result<()>) -> Result<(), Problem> {
         let column = &mut self.slots[at].column;
@@ -267,7 +267,7 @@ impl<'a> Row<'a> {
         push(column).map_err(|error| column.problem(error))
     }
 
-    /// Gives a column its value.
+    /// Sets a column.
     pub fn set(&mut self, at: usize, datum: &Datum<'_>) -> Result<(), Problem> {
         if self.placeholder.as_ref().is_some_and(|placeholder| placeholder.is(datum)) {
             return self.keep(at);
@@ -275,7 +275,7 @@ impl<'a> Row<'a> {
         self.set_by(at, |column| column.push(datum))
     }
 
-    /// The same for [`Datum::Text`].
+    /// Sets a column from [`Datum::Text`].
     #[inline]
     pub fn set_text(&mut self, at: usize, text: &[u8]) -> Result<(), Problem> {
         if self.placeholder.as_ref().is_some_and(|placeholder| placeholder.is_text(text)) {
@@ -325,12 +325,10 @@ impl<'a> Row<'a> {
         self.placeholder.is_some()
     }
 
-    /// What the row does.
     pub(crate) fn action(&self) -> i64 {
         self.action
     }
 
-    /// Says what the row does.
     pub(crate) fn set_action(&mut self, action: i64) {
         self.action = action;
     }
@@ -340,7 +338,7 @@ impl<'a> Row<'a> {
         (self.action, self.only_key) = (action::DELETE, true);
     }
 
-    /// Makes the row delete all others.
+    /// Turns the row into a TRUNCATE.
     pub(crate) fn truncate_table(&mut self) {
         self.action = action::TRUNCATE;
     }
@@ -355,7 +353,7 @@ impl<'a> Row<'a> {
         (self.only_key, self.placeholder) = (true, None);
     }
 
-    /// Takes back the only key column's value.
+    /// Unsets the only key column.
     pub(crate) fn clear_key(&mut self) {
         if let Some(slot) = self.slots.iter_mut().find(|slot| slot.is_key) {
             slot.column.truncate(self.index);

@@ -1,4 +1,4 @@
-//! Outside values with their logical types: what decoders give and encoders take.
+//! External values with their logical types: the output of decoders and the input of encoders.
 
 use super::match_name;
 use arrow::array::{
@@ -56,7 +56,7 @@ pub enum Datum<'a> {
     Time(i64, Ticks),
     /// Since 1970-01-01; `true`: in UTC, not in local time. The extremes of `i64` are the infinities.
     Timestamp(i64, Ticks, bool),
-    /// Elapsed time. `true`: 24 hours of it are a day, as in the interval that it was made of.
+    /// Elapsed time. If `true`, each 24 hours convert back to a day of the original interval.
     Duration(i64, Ticks, bool),
     /// Months, days and time.
     Interval(IntervalMonthDayNano),
@@ -66,7 +66,7 @@ pub enum Datum<'a> {
     Record(Vec<(Cow<'a, str>, Datum<'a>)>),
 }
 
-/// What a number that stands for a time counts.
+/// The unit of a numeric time value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Ticks {
@@ -87,7 +87,7 @@ impl Ticks {
         }
     }
 
-    /// Nanoseconds of one.
+    /// Nanoseconds per tick.
     pub fn nanos(self) -> i64 {
         match self {
             Ticks::Seconds => 1_000_000_000,
@@ -130,7 +130,7 @@ impl Ticks {
         let micros = self.micros(value)?;
         Ok(match micros.checked_mul(1000).filter(|_| !with_days) {
             Some(nanos) => IntervalMonthDayNano::new(0, 0, nanos),
-            // 64 bits of microseconds are fewer days than 32 bits hold.
+            // The day count of any 64-bit microsecond value fits in 32 bits.
             None => IntervalMonthDayNano::new(0, (micros / MICROS_PER_DAY) as i32, micros % MICROS_PER_DAY * 1000),
         })
     }
@@ -146,7 +146,7 @@ pub(crate) fn out_of_range(value: i64) -> Error {
     Error::user(SqlState::DATETIME_OVERFLOW, format!("date/time field value out of range: \"{value}\""))
 }
 
-/// Bytes as text that SQL can hold.
+/// Validates bytes as UTF-8 without NUL.
 #[inline]
 pub(crate) fn utf8(bytes: &[u8]) -> Result<&str> {
     std::str::from_utf8(bytes).ok().filter(|_| memchr::memchr(0, bytes).is_none()).ok_or_else(|| not_text(bytes))
@@ -203,7 +203,7 @@ impl<'a> Datum<'a> {
         Ok(Datum::List(items))
     }
 
-    /// The value at a path of field names with dots between them. `None`: there is no such field. Below NULL all is NULL.
+    /// The value at a dotted path; `None` if the field does not exist. Any path into NULL is NULL.
     pub fn at(&self, path: &str) -> Result<Option<Datum<'a>>> {
         let fields = match self {
             _ if path.is_empty() => return Ok(Some(self.clone())),
@@ -212,7 +212,7 @@ impl<'a> Datum<'a> {
             Datum::Record(fields) => fields,
             _ => return Ok(None),
         };
-        // Of equal names the last one counts.
+        // The last duplicate wins.
         let names: Vec<&str> = fields.iter().rev().map(|(name, _)| name.as_ref()).collect();
         match super::fields::locate(path, |name| match_name(&names, name)) {
             Some((at, rest)) => fields[fields.len() - 1 - at].1.at(rest),
@@ -220,7 +220,7 @@ impl<'a> Datum<'a> {
         }
     }
 
-    /// What it is, for messages.
+    /// A description of the value's type, for error messages.
     pub fn kind(&self) -> &'static str {
         match self {
             Datum::Null => "NULL",
@@ -290,7 +290,7 @@ impl<'a> Datum<'a> {
         self.to_double().filter(|value| (*value as f32).is_finite() == value.is_finite()).map(|value| value as f32)
     }
 
-    /// The error that it cannot be a value of a type.
+    /// The error for a value that cannot be converted to a type.
     #[cold]
     pub fn mismatch(&self, type_name: &str) -> Error {
         let text = self.to_text().unwrap_or_default();

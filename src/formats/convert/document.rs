@@ -33,7 +33,7 @@ fn write(datum: &Datum<'_>, out: &mut Vec<u8>) -> Result<()> {
             out.push(b'}');
         }
         Datum::Document(_) => {
-            // Text that is no single value must not become part of the structure around it.
+            // Text that is not a single JSON value must not inject into the enclosing document.
             let text = datum.to_text()?;
             Datum::parse_json(&text)?;
             out.extend_from_slice(text.as_bytes());

@@ -1,4 +1,4 @@
-//! Shortcuts for the spellings that nearly all data has. `None` means "ask the input function", never "invalid".
+//! Fast paths for common text formats. `None` means "fall back to the input function", never "invalid".
 //!
 //! Invariant, checked by a property test: where a shortcut gives a value, the input function of INSERT gives the same one.
 

@@ -1,4 +1,4 @@
-//! Arrow arrays as [`Datum`]s: Parquet files and Arrow streams on their way in, and our own rows on their way out.
+//! Reads Arrow arrays as [`Datum`]s, for Parquet and Arrow input and for sink output.
 
 use super::{Binding, Columns, Datum, Problem, Ticks};
 use arrow::array::{Array, ArrayRef, AsArray, GenericListArray, OffsetSizeTrait, RecordBatch, RecordBatchOptions, StructArray};
@@ -15,19 +15,19 @@ pub const EXTENSION: &str = "ARROW:extension:name";
 /// Extension types that change how values are read. The last one is Parquet's INTERVAL, as 12 bytes.
 pub const EXTENSIONS: [&str; 3] = ["arrow.uuid", "arrow.json", "parquet.interval"];
 
-/// Whose array it is.
+/// The producer of an array, which determines how binary types are read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// Ours: some binary types stand for JSONB, UUID, INET and CIDR.
+    /// Eddyline: some binary types represent JSONB, UUID, INET and CIDR.
     Own,
-    /// Another program's: binary is binary.
+    /// Another program: binary types are plain bytes.
     Foreign,
 }
 
-/// The value of a row.
+/// Returns the value at a row index.
 pub type Reader<'a> = Box<dyn Fn(usize) -> Datum<'a> + 'a>;
 
-/// A reader of an array. An error names a type that has no values in SQL.
+/// Creates a reader for an array. Fails for types without an SQL equivalent.
 pub fn reader(array: &dyn Array, origin: Origin) -> Result<Reader<'_>> {
     field_reader(array, None, origin)
 }
@@ -171,7 +171,7 @@ fn entries<'a>(pairs: &'a StructArray, ends: &'a [i32], origin: Origin) -> Resul
     Ok(Box::new(move |row| Datum::Record((ends[row] as usize..ends[row + 1] as usize).map(|at| (name(at), values(at))).collect())))
 }
 
-/// Whether all values of an array are what their column would store.
+/// Whether an array can be stored in a column without conversion.
 fn fits(array: &dyn Array, field: &Field, column: &ColumnDef) -> bool {
     let is_plain = column.length.is_none() && column.declared.is_none() && !field.metadata().contains_key(EXTENSION);
     if *array.data_type() != column.data_type || !is_plain || column.is_required() && array.null_count() > 0 {
@@ -213,7 +213,7 @@ impl BatchConverter {
         BatchConverter { schema, direct: Vec::new(), rest, definitions: definitions.to_vec(), defaults: defaults.clone() }
     }
 
-    /// The rows that fit, and the positions and problems of the others. `schema` is the batch's, with its extension types.
+    /// Returns the converted rows, and the positions and errors of rejected rows. `schema` is the batch's, with its extension types.
     pub fn convert(
         &mut self,
         schema: &Schema,

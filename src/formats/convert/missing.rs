@@ -10,18 +10,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Records without a column after which it is reported, if they have fields that no column reads.
 const RECORDS_WITH_UNUSED_FIELDS: u64 = 100;
-/// The same if they have none, and the column is more probably sparse.
+/// The threshold if they have no unused fields, when the column is more likely sparse.
 const RECORDS: u64 = 1000;
-/// Unused fields are looked for in the first rows of a batch, and then in one of so many.
+/// Unused fields are sampled in the first rows of a batch, then at this interval.
 const SAMPLE_ROWS: u64 = 32;
 const MAX_FIELDS: usize = 256;
 const MAX_NAME_BYTES: usize = 128;
 const MESSAGE_START: &str = "no field matches column";
 
-/// What the records since the last [`MissingColumns::observe`] had.
+/// Field stats of the records since the last [`MissingColumns::observe`].
 #[derive(Default)]
 pub(super) struct FieldSample {
-    /// Records that are no deletes.
+    /// The number of records, excluding deletes.
     pub records: u64,
     /// Names of fields that no column reads.
     unused: BTreeSet<String>,
@@ -40,7 +40,7 @@ impl FieldSample {
     }
 }
 
-/// A column in those records.
+/// A column's usage in the sampled records.
 pub(super) struct ColumnUse<'a> {
     pub name: &'a str,
     pub is_filled: bool,
@@ -49,13 +49,13 @@ pub(super) struct ColumnUse<'a> {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ColumnState {
-    /// In so many records.
+    /// Absent from this many records.
     Absent(u64),
     Seen,
     Reported,
 }
 
-/// Follows the columns of one reader, by name.
+/// Tracks the unfilled columns of one reader.
 #[derive(Default)]
 pub struct MissingColumns {
     columns: BTreeMap<String, ColumnState>,
@@ -80,7 +80,7 @@ fn is_typo(a: &[char], b: &[char]) -> bool {
 }
 
 impl MissingColumns {
-    /// Takes note of the records that were decoded since the last call, and returns the warnings that are due. `position` says where they are.
+    /// Processes the records decoded since the last call and returns new warnings. `position` gives their source position.
     pub fn observe(&mut self, columns: &mut Columns, position: impl Fn() -> Option<String>) -> Vec<ErrorRecord> {
         let (sample, uses) = columns.take_field_sample();
         if sample.records == 0 {

@@ -1,4 +1,4 @@
-//! The conversion layer: from an outside value with its logical type to a SQL value, for every way in.
+//! Converts external values to SQL values, for every ingestion path.
 //!
 //! Text goes through the input functions of INSERT. Lengths, precisions, enum labels, NOT NULL and defaults apply. A row is appended whole
 //! or not at all.
@@ -30,18 +30,18 @@ pub use values::{of_micros, timestamps};
 use eddyline_types::Error;
 use std::borrow::Cow;
 
-/// Why a record is no row, and the column that it fails at.
+/// Why a record was rejected, and the failing column, if any.
 pub type Problem = (Error, Option<String>);
 
 /// Bytes of a value that an error message shows.
 const SHOWN_BYTES: usize = 100;
 
-/// A problem of the record as a whole.
+/// An error that is not specific to a column.
 pub fn of_record(error: Error) -> Problem {
     (error, None)
 }
 
-/// Text for a message: valid UTF-8 without zero bytes, cut.
+/// A value for an error message: valid UTF-8 without NUL, truncated.
 pub fn shown(value: &[u8]) -> Cow<'_, str> {
     if value.len() <= SHOWN_BYTES && !value.contains(&0) {
         return String::from_utf8_lossy(value);

@@ -98,7 +98,7 @@ fn vector_element(datum: &Datum<'_>) -> Result<f32> {
 
 /// Fields match by name. A missing one is NULL, unless all are missing.
 fn push_fields(columns: &mut [Column], fields: &[(Cow<'_, str>, Datum<'_>)]) -> Result<()> {
-    // Of equal names the last one counts.
+    // The last duplicate wins.
     let names: Vec<&str> = fields.iter().rev().map(|(name, _)| name.as_ref()).collect();
     let mut is_any_found = fields.is_empty();
     for column in columns {

@@ -1,4 +1,4 @@
-//! The typed vectors behind a column. Unlike Arrow's builders they can be cut back, and they become arrays without a copy.
+//! The typed buffers of a column. Unlike Arrow's builders they can be truncated, and they become arrays without a copy.
 
 use super::Column;
 use arrow::array::{
@@ -121,7 +121,7 @@ impl Values {
         }
     }
 
-    /// Appends what stands where there is no value.
+    /// Appends a filler value.
     pub(super) fn push_nothing(&mut self) {
         match self {
             Values::Boolean(v) => v.append(false),
@@ -147,7 +147,7 @@ impl Values {
         }
     }
 
-    /// Keeps so many values. Members of a nested value that was not completed go too.
+    /// Keeps the first `rows` values. Also drops the members of an incomplete nested value.
     pub(super) fn truncate(&mut self, rows: usize) {
         match self {
             Values::Boolean(v) => v.truncate(rows),

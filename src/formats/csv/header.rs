@@ -1,4 +1,4 @@
-//! How a CSV file starts: its line ends, its delimiter, and its header, which may follow a title.
+//! Detects a CSV file's line ending, delimiter and header, which may follow a title.
 
 use super::{CsvDecoder, CsvFormat, DELIMITERS, Split, delimiter_hint};
 use eddyline_types::{Error, SqlState};
@@ -6,12 +6,12 @@ use eddyline_types::{Error, SqlState};
 /// Lines in which a header is looked for.
 const TITLE_LINES: usize = 20;
 
-/// What the user has said of the files.
+/// The user's CSV options.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CsvOptions {
-    /// How they are written. The line end is found in each file.
+    /// The dialect. The line ending is detected per file.
     pub format: CsvFormat,
-    /// Whether the delimiter was given. If not, the header tells it.
+    /// Whether the delimiter was specified. Otherwise it is detected from the header.
     pub has_delimiter: bool,
     /// Whether the first record holds data.
     pub without_header: bool,
@@ -19,20 +19,20 @@ pub struct CsvOptions {
     pub skip_lines: usize,
 }
 
-/// What is at the start of a file.
+/// The result of header detection.
 pub enum CsvStart {
-    /// The records begin after so many bytes and lines.
+    /// The first record was located.
     Found {
-        /// Knows the header.
+        /// A decoder bound to the header.
         decoder: CsvDecoder,
-        /// Before the first record.
+        /// Bytes before the first record.
         bytes: usize,
-        /// Before the first record.
+        /// Lines before the first record.
         lines: u64,
     },
     /// More of the file is needed.
     Incomplete,
-    /// It has no header for these columns. The position is where one should be.
+    /// No header matches the columns. Holds the byte and line where one was expected.
     Bad(Error, usize, u64),
 }
 
@@ -85,7 +85,7 @@ impl Search<'_> {
         (decoder, split)
     }
 
-    /// With the delimiter that names most columns.
+    /// Parses a header with the delimiter that matches the most columns.
     fn best(&self, at: usize) -> (CsvDecoder, Split) {
         let others = DELIMITERS.into_iter().filter(|other| !self.has_delimiter && *other != self.format.quote);
         let better =
@@ -113,7 +113,7 @@ impl Search<'_> {
         CsvStart::Bad(self.no_header(first), first, first_line)
     }
 
-    /// A title can be the name of a column. Then the next line names more of them.
+    /// A title may equal a column name; the next line then matches more columns.
     fn is_title(&self, first: &CsvDecoder, next: usize) -> bool {
         first.mapping.len() == 1 && first.header.iter().filter(|name| !name.is_empty()).count() == 1 && self.best(next).0.mapping.len() > 1
     }

@@ -17,7 +17,7 @@ use eddyline_types::{Error, Result, SqlState};
 /// Delimiters that are tried where none is given.
 const DELIMITERS: [u8; 4] = *b",;\t|";
 
-/// How the text is written.
+/// A CSV dialect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CsvFormat {
     /// Between fields.
@@ -124,7 +124,7 @@ impl CsvDecoder {
                     return Split::Record { len: i + 1, lines: lines + 1 };
                 }
                 Some(_) => {
-                    // Text after a closing quote: the record's extent is in doubt, so only its first line is given up.
+                    // Text after a closing quote: the record's end is uncertain, so only its first line is skipped.
                     return if last || text.contains(&newline) {
                         malformed(text, newline, "text after a closing quote")
                     } else {
@@ -178,7 +178,7 @@ impl CsvDecoder {
         &self.mapping
     }
 
-    /// Gives a row the fields of the record split last.
+    /// Fills a row from the last split record.
     pub fn fill(&mut self, text: &[u8], row: &mut Row<'_>) -> Result<(), Problem> {
         if self.fields.len() != self.width {
             return Err(of_record(self.wrong_width(text)));
@@ -195,7 +195,7 @@ impl CsvDecoder {
         Ok(())
     }
 
-    /// The same for a message that holds one record.
+    /// Fills a row from a message that holds one record.
     pub(crate) fn fill_message(&mut self, message: &[u8], row: &mut Row<'_>) -> Result<(), Problem> {
         let message = message.strip_prefix(crate::transcode::BYTE_ORDER_MARK).unwrap_or(message);
         let why = match self.split(message, true) {
@@ -284,7 +284,7 @@ fn quoted_end(text: &[u8], start: usize, quote: u8, newline: u8, lines: &mut u64
     None
 }
 
-/// The first line of the text is given up.
+/// Rejects the first line of the text.
 fn malformed(text: &[u8], newline: u8, why: &'static str) -> Split {
     let len = text.iter().position(|&b| b == newline).map_or(text.len(), |n| n + 1);
     Split::Malformed { len, lines: 1, why }

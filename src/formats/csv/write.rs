@@ -64,7 +64,7 @@ impl CsvWriter {
     }
 }
 
-/// The starts that OWASP lists for CSV injection, also after blanks.
+/// The prefixes that OWASP lists for CSV injection, also after white space.
 fn is_formula(text: &[u8]) -> bool {
     let start = text.trim_ascii_start();
     matches!(text.first(), Some(b'\t' | b'\r' | b'\n'))

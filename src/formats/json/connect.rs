@@ -18,20 +18,20 @@ pub(crate) struct ConnectType {
 
 #[derive(Debug, Default)]
 enum Shape {
-    /// JSON says all.
+    /// Plain JSON.
     #[default]
     Scalar,
     /// Base64.
     Bytes,
     /// The type of an array's elements or a map's values.
     Members(Box<ConnectType>),
-    /// A map with keys that are no strings is an array of pairs.
+    /// A map with non-string keys, encoded as an array of pairs.
     Pairs(Box<[ConnectType; 2]>),
     Struct(Vec<(String, Arc<ConnectType>)>),
 }
 
 impl ConnectType {
-    /// What is not understood is read as plain JSON.
+    /// Unrecognized types are read as plain JSON.
     pub(crate) fn of(schema: &Value) -> Self {
         let scale = &schema["parameters"]["scale"];
         let scale = scale.as_str().and_then(|text| text.parse().ok()).or_else(|| i32::try_from(scale.as_i64()?).ok()).unwrap_or(0);
@@ -60,7 +60,7 @@ impl ConnectType {
         matches!(self.shape, Shape::Struct(_))
     }
 
-    /// What a JSON value of this type stands for.
+    /// Interprets a JSON value as this type.
     pub(crate) fn apply<'a>(&self, datum: Datum<'a>) -> Result<Datum<'a>> {
         let datum = if matches!(self.shape, Shape::Scalar | Shape::Bytes) { datum } else { datum.expanded()? };
         let physical = match (&self.shape, datum) {

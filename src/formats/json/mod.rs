@@ -32,7 +32,7 @@ pub struct JsonReader {
     schemas: Vec<(String, Arc<ConnectType>)>,
 }
 
-/// A JSON value, and what is known of how to read it.
+/// A JSON value with its schema and decoding options.
 #[derive(Clone)]
 pub struct JsonRecord<'a> {
     pub(crate) text: &'a str,
@@ -98,11 +98,11 @@ impl JsonReader {
 }
 
 impl JsonRecord<'_> {
-    /// Gives the row the object's fields.
+    /// Fills a row from the object's fields.
     pub fn fill(&self, row: &mut Row<'_>) -> Result<(), Problem> {
         let mut scanner = Scanner::new(self.text);
         if scanner.peek() != Some(b'{') {
-            // Says what is wrong with the text first, if it is no JSON at all.
+            // Prefer the syntax error if the text is not JSON at all.
             let error = scanner.value(0).and_then(|_| scanner.end()).err();
             return Err(of_record(error.unwrap_or_else(|| syntax("a record must hold one JSON object"))));
         }
@@ -114,7 +114,7 @@ impl JsonRecord<'_> {
     pub fn keys(&self) -> Vec<String> {
         let (mut keys, mut scanner) = (Vec::new(), Scanner::new(self.text));
         if scanner.peek() == Some(b'{') {
-            // What is wrong with it is said when it is read.
+            // Syntax errors are reported when the record is decoded.
             let _ = scanner.each_field(
                 |e| e,
                 |key, _, _| {
@@ -159,7 +159,7 @@ impl JsonRecord<'_> {
         })
     }
 
-    /// The columns whose names lead into a value.
+    /// Fills the columns whose names are paths into a value.
     fn below(&self, row: &mut Row<'_>, prefix: &str, value: Value<'_>, schema: Option<&ConnectType>) -> Result<(), Problem> {
         let is_below =
             |name: &Option<String>| name.as_ref().and_then(|name| name.get(..prefix.len())).is_some_and(|s| s.eq_ignore_ascii_case(prefix));

@@ -1,4 +1,4 @@
-//! JSON Schema, as far as it tells columns.
+//! Derives columns from a JSON Schema.
 
 use eddyline_types::{Error, Result, SqlState};
 use serde_json::Value;

@@ -10,7 +10,7 @@ pub enum Layout {
 }
 
 impl Layout {
-    /// By the start of a file.
+    /// Detects the layout from the start of a file.
     pub fn of(head: &[u8]) -> Layout {
         let text = head.trim_ascii_start();
         let newline = crate::transcode::newline(head, None);
@@ -22,7 +22,7 @@ impl Layout {
     }
 }
 
-/// Bytes at the start of a text that stand between two values.
+/// The length of the leading separators.
 pub fn separators(text: &[u8]) -> usize {
     text.iter().take_while(|byte| byte.is_ascii_whitespace() || matches!(byte, b',' | b'[' | b']')).count()
 }

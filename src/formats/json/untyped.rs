@@ -15,16 +15,16 @@ use std::ops::Range;
 /// As milliseconds these are the years 1998 to 2103; as microseconds, five weeks of 1970.
 const RECENT_MILLIS: Range<i64> = 900_000_000_000..4_200_000_000_000;
 
-/// What the user has stated.
+/// The options of ENCODE JSON.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct JsonOptions {
-    /// Of numbers in TIMESTAMP and TIMESTAMPTZ columns.
+    /// The unit of numbers in TIMESTAMP and TIMESTAMPTZ columns.
     pub timestamp_unit: Option<Ticks>,
-    /// Of numbers in TIME columns.
+    /// The unit of numbers in TIME columns.
     pub time_unit: Option<Ticks>,
-    /// Of strings in NUMERIC columns.
+    /// The encoding of strings in NUMERIC columns.
     pub decimals: Option<DecimalMode>,
-    /// Of strings in BYTEA columns.
+    /// The encoding of strings in BYTEA columns.
     pub binary: Option<BinaryMode>,
 }
 
@@ -45,10 +45,10 @@ pub enum BinaryMode {
     Hex,
 }
 
-/// Who wrote a record.
+/// The producer of a record, which determines its value encodings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Producer {
-    /// Values are what they look like.
+    /// Plain JSON values.
     Any,
     /// Debezium, reading PostgreSQL.
     Postgres,
@@ -59,7 +59,7 @@ pub(crate) enum Producer {
 }
 
 impl JsonOptions {
-    /// What a value stands for in a column.
+    /// Interprets a value for a column's type.
     pub(super) fn interpret<'a>(&self, datum: Datum<'a>, column: &Column, producer: Producer) -> Result<Datum<'a>> {
         let is_debezium = producer != Producer::Any;
         let has_millis = column.precision().is_some_and(|digits| digits <= 3);
@@ -96,7 +96,7 @@ impl JsonOptions {
         logical.apply(datum)
     }
 
-    /// `None`: the text is digits.
+    /// `None` if the text is a plain decimal number.
     fn decimal(&self, text: &str, of: &DataType, is_debezium: bool) -> Result<Option<Datum<'static>>> {
         if self.decimals == Some(DecimalMode::Digits) || self.decimals.is_none() && !is_debezium {
             return Ok(None);
@@ -128,7 +128,7 @@ impl JsonOptions {
         }
     }
 
-    /// `None`: the text is PostgreSQL's.
+    /// `None` if the text is in PostgreSQL's `bytea` format.
     fn bytes(&self, text: &str, is_debezium: bool) -> Result<Option<Vec<u8>>> {
         match self.binary {
             Some(BinaryMode::Hex) => hexadecimal(text).map(Some).ok_or_else(|| Datum::text(text).mismatch("bytea in hexadecimal")),
@@ -138,7 +138,8 @@ impl JsonOptions {
     }
 }
 
-/// Debezium sends milliseconds for a source column with up to three fractional digits, else microseconds. Ours has not declared so few.
+/// The unit for a column declared with more than three fractional digits. Debezium sends milliseconds if the upstream column has up to
+/// three, else microseconds.
 fn timestamp_unit(count: i64, producer: Producer) -> Result<Ticks> {
     match (producer, RECENT_MILLIS.contains(&count)) {
         (Producer::Postgres, true) => {

@@ -9,7 +9,7 @@ use eddyline_types::{Error, Result, SqlState};
 use std::borrow::Cow;
 use std::sync::OnceLock;
 
-/// A schema and where the fields of its messages go.
+/// A schema and the mapping of its fields to columns.
 pub struct ProtobufReader {
     schema: ProtobufSchema,
     columns: Vec<Option<String>>,
@@ -46,17 +46,17 @@ impl ProtobufReader {
         &self.schema
     }
 
-    /// The type of messages that do not say theirs. `name` is the same in every call.
+    /// The type of messages without message indexes. `name` is the same in every call.
     #[inline]
     pub(crate) fn default_message(&self, name: Option<&str>) -> Result<usize> {
         self.default_message.get_or_init(|| self.schema.find(name)).clone()
     }
 
-    /// The type that Confluent's message indexes name, and the message behind them. It must be `wanted`, if that is given.
+    /// Reads Confluent's message indexes. Returns the type, which must be `wanted` if that is set, and the payload.
     pub(crate) fn indexed_message<'a>(&self, body: &'a [u8], wanted: Option<&str>) -> Result<(usize, &'a [u8])> {
         let mut rest = body;
         let Some(found) = self.follow_indexes(&mut rest) else {
-            // Some producers leave the indexes out. No tag is as small as the count of up to three of them.
+            // Some producers omit the indexes. An index count of up to three is smaller than any field tag.
             let has_none = body.first().is_none_or(|first| *first >= 8);
             return if has_none {
                 Ok((self.schema.find(wanted)?, body))
@@ -98,7 +98,7 @@ impl ProtobufReader {
         Plan { steps: message.fields.iter().zip(&binding.0).map(step).collect(), is_used: binding.matched() > 0, binding }
     }
 
-    /// Gives the row the fields of a message of a type.
+    /// Fills a row from a message of the given type.
     pub(crate) fn fill(&self, of: usize, mut rest: &[u8], row: &mut Row<'_>) -> Result<(), Problem> {
         let message = &self.schema.messages[of];
         let plan = self.plans[of].get_or_init(|| self.plan(message));
@@ -134,7 +134,7 @@ impl ProtobufReader {
         Ok(())
     }
 
-    /// The commonest types need no [`Datum`].
+    /// The most common types bypass [`Datum`].
     #[inline]
     fn set(&self, field: &ProtoField, raw: Raw<'_>, at: usize, row: &mut Row<'_>) -> Result<(), Problem> {
         match (field.kind, raw) {
@@ -149,7 +149,7 @@ impl ProtobufReader {
     }
 }
 
-/// Orders parts by field. Of a oneof only the member that came last stays, from the last rival on.
+/// Sorts parts by field. A oneof keeps only the parts of its last member that follow all other members.
 fn settle(message: &MessageType, parts: &mut Parts<'_>) {
     if parts.iter().any(|(at, _)| message.fields[*at].oneof.is_some()) {
         let mut winners = std::collections::BTreeMap::new();
@@ -166,7 +166,7 @@ fn settle(message: &MessageType, parts: &mut Parts<'_>) {
     parts.sort_by_key(|(at, _)| *at);
 }
 
-/// Those of one field, among sorted parts.
+/// The parts of one field, within sorted parts.
 fn parts_of<'p, 'a>(parts: &'p [(usize, Raw<'a>)], at: usize) -> &'p [(usize, Raw<'a>)] {
     &parts[parts.partition_point(|(field, _)| *field < at)..parts.partition_point(|(field, _)| *field <= at)]
 }

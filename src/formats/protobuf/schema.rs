@@ -28,7 +28,7 @@ pub struct ProtobufSchema {
 
 #[derive(Debug)]
 pub(super) struct MessageType {
-    /// With its package.
+    /// The fully qualified name.
     pub(super) name: String,
     pub(super) fields: Vec<ProtoField>,
     pub(super) nested: Vec<usize>,
@@ -144,7 +144,7 @@ impl ProtobufSchema {
         if schema.roots.is_empty() { Err(wrong("it has no message")) } else { Ok(schema) }
     }
 
-    /// Returns the positions of the messages. `names` tells enums (`true`) and messages by their full names.
+    /// Returns the indexes of the messages. `names` maps full names to enums (`true`) and messages.
     fn add(
         &mut self,
         prefix: &str,
@@ -155,7 +155,7 @@ impl ProtobufSchema {
     ) -> Vec<usize> {
         for one in enums {
             names.insert((true, format!("{prefix}.{}", one.name())), self.enums.len());
-            // Of aliases the first counts.
+            // The first alias wins.
             self.enums.push(one.value.iter().rev().map(|value| (value.number(), value.name().to_owned())).collect());
         }
         let mut positions = Vec::new();
@@ -227,7 +227,7 @@ impl ProtobufSchema {
                 match message.well_known {
                     Some(WellKnown::Wrapper) => return self.sql_type(message.fields.first().filter(|_| depth < MAX_DEPTH)?, depth + 1),
                     Some(other) => other.sql_type(),
-                    // The limit also ends messages that hold themselves.
+                    // The depth limit also terminates recursive messages.
                     None if message.is_map_entry || message.fields.is_empty() || depth >= 3 => return None,
                     None => {
                         let fields =

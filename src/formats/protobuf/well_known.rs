@@ -1,4 +1,4 @@
-//! Messages of Google and Confluent that stand for one value.
+//! Well-known types of Google and Confluent that map to a single SQL value.
 
 use super::wire::malformed;
 use crate::convert::{Datum, MICROS_PER_DAY, Ticks};
@@ -79,7 +79,7 @@ impl WellKnown {
         }
     }
 
-    /// The value of a message with so many fields.
+    /// Converts a message with `fields` fields to its value.
     pub(super) fn read<'a>(self, fields: usize, field: &dyn Fn(usize) -> Result<Datum<'a>>) -> Result<Datum<'a>> {
         let field = |at: usize| if at < fields { field(at) } else { Ok(Datum::Null) };
         let number = |at: usize| Ok::<_, eddyline_types::Error>(field(at)?.to_integer().unwrap_or(0));

@@ -1,9 +1,9 @@
-//! Protobuf's wire format: tags, and the values behind them.
+//! Protobuf's wire format: tags and values.
 
 use super::schema::{MAX_DEPTH, WireType};
 use eddyline_types::{Error, Result, SqlState};
 
-/// A value as it stands in a message.
+/// An undecoded field value.
 #[derive(Clone, Copy)]
 pub(super) enum Raw<'a> {
     Varint(u64),
@@ -45,7 +45,7 @@ pub(super) fn form(kind: WireType) -> u64 {
 }
 
 impl<'a> Raw<'a> {
-    /// What a missing field of a type stands for.
+    /// The default value of a type.
     pub(super) fn zero(kind: WireType) -> Self {
         match form(kind) {
             0 => Raw::Varint(0),

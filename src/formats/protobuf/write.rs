@@ -1,4 +1,4 @@
-//! Rows as Protobuf: a schema for some columns, and messages of any type that can hold them.
+//! Protobuf output: derives a schema from columns, and encodes rows as any compatible message type.
 
 use super::schema::{MAX_DEPTH, ProtoField, ProtobufSchema, WireType};
 use super::well_known::WellKnown;

@@ -1,4 +1,4 @@
-//! What CREATE, DROP and RESNAPSHOT do at the source.
+//! The upstream side of CREATE, DROP and RESNAPSHOT.
 
 use super::contract::{Admin, Database, Definition};
 use super::options::{PUBLICATION, SERVER_ID, SLOT, SourceOptions, TableOptions};
@@ -11,7 +11,7 @@ use eddyline_protocol::capture::POSTGRES_CDC;
 use eddyline_types::{Error, Result, SqlState};
 use std::sync::Arc;
 
-/// What `(*)` stands for.
+/// The upstream columns that `(*)` expands to.
 #[derive(Clone, Debug)]
 pub struct TableColumns {
     /// Names and types.
@@ -20,7 +20,7 @@ pub struct TableColumns {
     pub key: Vec<String>,
 }
 
-/// The options of a source, whose secrets are revealed.
+/// Parses the options of a source whose secrets are already decrypted.
 pub(super) fn source_options(spec: &ConnectorSpec) -> Result<Arc<SourceOptions>> {
     SourceOptions::parse(&common::of_source(spec)?.own).map(Arc::new)
 }
@@ -40,7 +40,7 @@ async fn describe(source: &ConnectorSpec, table: &ConnectorSpec) -> Result<(Box<
     Ok((admin, definition))
 }
 
-/// A new source with names for what it needs at the server, where the user gave none.
+/// Generates the slot name, publication name or server ID of a new source, where the user gave none.
 pub fn with_generated_names(spec: &ConnectorSpec, source: &str) -> ConnectorSpec {
     let (mut spec, random) = (spec.clone(), eddyline_env::random::next_u64() as u32);
     if spec.connector == POSTGRES_CDC {
@@ -53,7 +53,7 @@ pub fn with_generated_names(spec: &ConnectorSpec, source: &str) -> ConnectorSpec
     spec
 }
 
-/// Whether two sources would take the same slot, or the same server ID, from each other.
+/// Whether two sources use the same replication slot or server ID.
 pub fn are_rivals(one: &ConnectorSpec, other: &ConnectorSpec) -> bool {
     one.connector == other.connector
         && ["hostname", "port", SLOT, SERVER_ID].iter().all(|name| one.options.get(*name) == other.options.get(*name))
@@ -96,7 +96,8 @@ pub async fn columns(source: &ConnectorSpec, table: &ConnectorSpec) -> Result<Ta
     Ok(TableColumns { columns: columns.into_iter().map(|column| (column.name, column.sql_type)).collect(), key })
 }
 
-/// Checks that a table fits the one at the source, and puts that one into the log. `is_new`: all its columns must be there. Returns warnings.
+/// Validates a table against the upstream table and enables its replication. Returns warnings.
+/// If `is_new`, all its columns must exist upstream.
 pub async fn attach(source: &ConnectorSpec, table: &ConnectorSpec, is_new: bool) -> Result<Vec<String>> {
     let (mut admin, definition) = describe(source, table).await?;
     if let Some(column) = table.columns.iter().find(|column| is_new && source_column(&definition, &column.name).is_none()) {
@@ -108,7 +109,7 @@ pub async fn attach(source: &ConnectorSpec, table: &ConnectorSpec, is_new: bool)
     admin.attach(&definition).await
 }
 
-/// Takes a dropped table out of the log, unless one of the `others` captures the same table.
+/// Stops replicating a dropped table, unless one of the `others` reads the same upstream table.
 pub async fn detach(source: &ConnectorSpec, table: &ConnectorSpec, others: &[&ConnectorSpec]) -> Result<()> {
     let options = source_options(source)?;
     let name_of = |spec: &ConnectorSpec| TableOptions::parse(spec)?.table(&options);

@@ -1,4 +1,4 @@
-//! What change data capture needs of a database server.
+//! The interface between the CDC reader and an upstream database.
 
 use super::options::SourceOptions;
 use super::spool::Spool;
@@ -13,14 +13,14 @@ use std::str::FromStr;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 
-/// The log no longer has the changes behind our position.
+/// The log no longer has the changes after our position.
 pub(crate) const GAP: SqlState = SqlState("58P01");
 /// Memory for transactions that were read and not yet applied.
 const QUEUE_BYTES: usize = 16 << 20;
-/// What a transaction costs there beside its rows.
+/// Queue overhead per transaction, excluding its rows.
 const TRANSACTION_BYTES: usize = 1024;
 
-/// The error for changes that are lost.
+/// The error for a gap in the log.
 pub(crate) fn gap(reason: impl Display) -> Error {
     Error::user(GAP, format!("changes are lost: {reason}"))
         .with_hint("ALTER SOURCE ... RESNAPSHOT copies all its tables again, and ALTER TABLE ... RESNAPSHOT one of them.")
@@ -31,25 +31,25 @@ pub(crate) fn not_ready(message: impl Into<String>, remedy: impl Into<String>) -
     Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, message).with_hint(remedy)
 }
 
-/// A column at the source.
+/// An upstream column.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SourceColumn {
     pub name: String,
-    /// As the server spells it.
+    /// The upstream type name.
     pub source_type: String,
     /// MySQL's character set.
     pub charset: Option<String>,
-    /// Our type for it.
+    /// The corresponding Eddyline type.
     pub sql_type: String,
 }
 
-/// A table at the source.
+/// The definition of an upstream table.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Definition {
     pub name: TableName,
-    /// Those that the log has.
+    /// The replicated columns.
     pub columns: Vec<SourceColumn>,
-    /// The columns by which the log names a row, in the order of their index. Empty: all of them.
+    /// The replica identity, in index order. Empty means all columns.
     pub key: Vec<String>,
     pub is_partitioned: bool,
     /// If this changes, the log may have left out changes.
@@ -66,9 +66,9 @@ pub(crate) type KeyValues = BTreeMap<String, String>;
 pub(crate) enum Rows<'a> {
     /// In any order.
     All,
-    /// The next ones in the source's order of keys, after these SQL constants. None: from the start.
+    /// Up to this many rows in upstream key order, after the key given as SQL literals. An empty key starts at the beginning.
     After(&'a [String], usize),
-    /// Those of some keys.
+    /// The rows with these keys.
     Keys(&'a [KeyValues]),
 }
 
@@ -78,7 +78,7 @@ pub(crate) struct Packet {
     pub rows: usize,
 }
 
-/// Whether a snapshot has a transaction.
+/// Whether a transaction is visible in a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Visibility {
     Visible,
@@ -86,37 +86,37 @@ pub(crate) enum Visibility {
     Unknown,
 }
 
-/// How far a log is read. Its text is stored.
+/// A position in a replication log, persisted as its text.
 pub(crate) trait LogPosition: Clone + Display + FromStr<Err = Error> + Send + Sync + 'static {
     /// A commit, or progress without one.
     type Step: Clone + Display + Send + Sync + 'static;
 
     fn advance(&mut self, step: &Self::Step);
 
-    /// Whether everything before the other one is before this one too.
+    /// Whether this position is at or after `other`.
     fn includes(&self, other: &Self) -> bool;
 
-    /// Its place in the log of the server that it is read from, comparable to [`Backlog::end`].
+    /// The offset in the current server's log, comparable to [`Backlog::end`].
     fn offset(&self) -> u64;
 }
 
-/// Where a snapshot stands in the log.
+/// The position of a snapshot relative to the log.
 pub(crate) trait Cut<P: LogPosition>: Send + Sync {
-    /// No transaction that the snapshot has lies behind this [`LogPosition::offset`].
+    /// No transaction visible in the snapshot comes after this [`LogPosition::offset`].
     fn end(&self) -> u64;
 
     fn sees(&self, step: &P::Step) -> Visibility;
 
-    /// `false`: it may lack a transaction before the position.
+    /// `false` if the snapshot may miss a transaction before `position`.
     fn covers(&self, position: &P) -> bool;
 }
 
-/// What the log says of a table instead of its changed rows.
+/// A log event that affects a table but cannot be applied as row changes.
 #[derive(Clone, Debug)]
 pub(crate) enum Disturbance {
-    /// It must be copied again, for this reason.
+    /// The table needs a new snapshot, for this reason.
     Changed(&'static str),
-    /// It cannot be followed.
+    /// The table can no longer be replicated.
     Unsupported(Error),
 }
 
@@ -136,7 +136,7 @@ pub(crate) struct LogSender<S> {
 }
 
 impl<S> LogSender<S> {
-    /// For the rows of a transaction.
+    /// An empty spool for a transaction's rows.
     pub fn spool(&self) -> Spool {
         Spool::new(self.spool_dir.clone())
     }
@@ -151,7 +151,7 @@ impl<S> LogSender<S> {
 }
 
 impl<S> Transaction<S> {
-    /// Gives its room in the queue back, for who holds it while reading on.
+    /// Releases its queue permits, so that the caller can hold it while reading further transactions.
     pub fn leave_queue(&mut self) {
         drop(self._room.split(self._room.num_permits()));
     }
@@ -165,7 +165,7 @@ impl<S> Transaction<S> {
 /// Whole transactions in commit order. Dropping it closes its connection.
 pub(crate) struct Log<P: LogPosition> {
     transactions: mpsc::UnboundedReceiver<Result<Transaction<P::Step>>>,
-    /// Up to where the server may discard its log.
+    /// The position up to which the server may discard its log.
     pub acknowledged: watch::Sender<Option<P>>,
     _task: OwnedTask,
 }
@@ -181,7 +181,7 @@ impl<P: LogPosition> Log<P> {
         let reading = read(LogSender { transactions: sender.clone(), room, spool_dir: Arc::new(spool_dir) }, durable);
         let task = eddyline_env::spawn::source(async move {
             let Err(error) = reading.await;
-            // Nobody listens if the log was dropped.
+            // The receiver is gone if the log was dropped.
             let _ = sender.send(Err(error));
         });
         Log { transactions, acknowledged, _task: OwnedTask(task) }
@@ -201,19 +201,19 @@ impl<P: LogPosition> Log<P> {
 /// Where a log is opened.
 pub(crate) enum LogStart<P> {
     At(P),
-    /// Wherever it begins now; an existing slot is taken over.
+    /// At its current start; an existing slot is reused.
     Anywhere,
     /// At its end; an existing slot is replaced.
     Anew,
-    /// At a snapshot that the connection then reads, and beside the source's own reader.
+    /// At a snapshot that the connection then reads, independently of the source's own reader.
     WithSnapshot,
 }
 
-/// A log that is open.
+/// An opened log and its start position.
 pub(crate) struct OpenLog<P: LogPosition> {
     pub log: Log<P>,
     pub position: P,
-    /// For [`LogStart::WithSnapshot`]: the snapshot may have transactions of the log before this offset, and has none behind it.
+    /// For [`LogStart::WithSnapshot`]: transactions before this offset may be visible in the snapshot; later ones are not.
     pub uncertain_until: u64,
 }
 
@@ -222,13 +222,13 @@ pub(crate) struct OpenLog<P: LogPosition> {
 pub(crate) struct Backlog {
     /// The offset of the log's end.
     pub end: u64,
-    /// From the position to there.
+    /// Bytes from our position to `end`.
     pub bytes: Option<u64>,
-    /// Log that the server keeps for us.
+    /// Bytes of log that the server retains for this source.
     pub retained_bytes: Option<u64>,
 }
 
-/// A connection for reading.
+/// A connection that reads an upstream database's log and snapshots.
 ///
 /// # Contract
 /// After an error the connection is dropped. Errors with [`GAP`] say that the log cannot be continued.
@@ -261,19 +261,19 @@ pub(crate) trait Database: Catalog + Sized + 'static {
     async fn backlog(&mut self, position: Option<&Self::Position>) -> Result<Backlog>;
 }
 
-/// What a server says of its tables.
+/// Queries of the upstream catalog.
 #[async_trait]
 pub(crate) trait Catalog: Send {
-    /// The inner error says why the table cannot be captured. `is_attached`: it must be in the log already.
+    /// The inner error says why the table cannot be replicated. If `is_attached`, it must already be published.
     async fn describe(&mut self, table: &TableName, is_attached: bool) -> Result<Result<Definition>>;
 
-    /// Open transactions that may have written to the table before it was in the log.
+    /// Open transactions that may have written to the table before it was published.
     async fn writers(&mut self, _table: &Definition) -> Result<Vec<String>> {
         Ok(Vec::new())
     }
 }
 
-/// What DDL does at the source.
+/// The upstream operations of DDL statements.
 #[async_trait]
 pub(crate) trait Admin: Catalog {
     /// Checks settings and privileges, and creates what the source needs.
@@ -282,6 +282,6 @@ pub(crate) trait Admin: Catalog {
     /// The names of a schema's tables.
     async fn tables(&mut self, schema: &str) -> Result<Vec<String>>;
 
-    /// Makes sure that a table can be read and is in the log. Returns warnings.
+    /// Ensures that a table is readable and published. Returns warnings.
     async fn attach(&mut self, table: &Definition) -> Result<Vec<String>>;
 }

@@ -1,7 +1,7 @@
-//! Change data capture: one reader per source follows the log and copies tables beside it.
+//! Change data capture (CDC): one reader per source streams the replication log and snapshots tables concurrently.
 //!
-//! The reader gives packets of changes, each for one table's job, and marks where source transactions end. A table is copied in chunks, and each
-//! chunk enters the stream at the log position of its snapshot.
+//! The reader emits packets of changes, each for one table's job, and marks upstream transaction boundaries. A table is snapshotted
+//! in chunks, and each chunk enters the stream at the log position of its snapshot.
 //!
 //! Reading order: `contract` (what a server provides), `options`, `reader` with `outbox` and `spool`, `table` (one table's state), `snapshot`,
 //! `monitor`, `admin` (what DDL does at the source), `verify`.
@@ -32,7 +32,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// What a capture needs of the node that it runs on.
+/// The node's settings and services that a CDC reader uses.
 #[derive(Clone)]
 pub struct CaptureContext {
     /// The source.
@@ -41,31 +41,31 @@ pub struct CaptureContext {
     pub catalog: watch::Receiver<Arc<Catalog>>,
     /// A larger transaction is applied over several epochs, while readers wait.
     pub transaction_bytes: usize,
-    /// Whether the process is near its memory limit. Such a transaction then slows down.
+    /// Whether the process is near its memory limit. Large transactions are then throttled.
     pub is_memory_short: Arc<dyn Fn() -> bool + Send + Sync>,
-    /// For transactions that wait for their commit.
+    /// The directory that uncommitted transactions spill to.
     pub spool_dir: PathBuf,
-    /// What it asks the rest of the system for.
+    /// Checkpoints and DDL.
     pub host: Arc<dyn CaptureHost>,
 }
 
-/// The rest of the system, as a capture sees it.
+/// The engine operations that a CDC reader calls.
 #[async_trait]
 pub trait CaptureHost: Send + Sync {
     /// The source's offsets as of the last durable checkpoint.
     async fn durable_offsets(&self) -> Result<Offsets>;
 
-    /// Has the next checkpoint start at once.
+    /// Starts the next checkpoint immediately.
     async fn request_checkpoint(&self) -> Result<()>;
 
-    /// Runs a statement to its end, even if the call is dropped.
+    /// Runs a statement to completion, even if the future is dropped.
     async fn execute(&self, statement: String) -> Result<()>;
 
     /// Sets or clears the source's entry in [`Catalog::incomplete`].
     async fn set_incomplete(&self, is_incomplete: bool) -> Result<()>;
 }
 
-/// Opens the reader of a source. It keeps its rate limit itself, and measures the backlog also while it is paused.
+/// Opens a source's reader. It enforces the rate limit itself, and keeps measuring lag while paused.
 pub(crate) fn open(spec: &ConnectorSpec, start: ReaderStart, rate_limit: Option<u64>) -> Result<Box<dyn SourceReader>> {
     let options = Arc::new(SourceOptions::parse(spec)?);
     let context = start.capture.ok_or_else(|| Error::internal("change data capture is opened without its context"))?;

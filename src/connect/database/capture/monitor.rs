@@ -1,4 +1,4 @@
-//! Asks the source every second for what its log does not say: the definitions of the tables, and how far behind we are.
+//! Polls the upstream database every second for table definitions and replication lag.
 
 use super::contract::{Database, Definition, LogPosition};
 use super::options::SourceOptions;
@@ -12,23 +12,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// With many tables, asking for their definitions takes at most one part in so many of the time.
+/// Definition queries take at most 1/`DUTY` of the time, however many tables there are.
 const DUTY: u32 = 20;
 /// Samples of the log's end that are kept; beyond that every other one is dropped.
 const MAX_SAMPLES: usize = 4096;
 
-/// What the reader and the monitor tell each other.
+/// State shared by the reader and the monitor.
 pub(super) struct Board<P> {
-    /// How far changes are applied.
+    /// The applied position.
     pub position: Option<P>,
-    /// The tables to ask for, each with its version.
+    /// The tables to describe, each with its version.
     pub tables: Vec<(ObjectId, u64, TableName)>,
-    /// The answers.
+    /// The results for `tables`.
     pub definitions: Vec<(ObjectId, u64, Result<Definition>)>,
     pub status: LogStatus,
 }
 
-/// See the module's documentation.
+/// The handle of the polling task.
 pub(super) struct Monitor<P> {
     pub board: Arc<Mutex<Board<P>>>,
     _task: OwnedTask,
@@ -42,7 +42,7 @@ impl<P: LogPosition> Monitor<P> {
         let task = spawn::source(async move {
             let mut database = None;
             loop {
-                // The reader reports a server that is away.
+                // The reader reports outages.
                 if polling.poll::<D>(&options, &mut database).await.is_err() {
                     database = None;
                     polling.sample(u64::MAX);
@@ -57,7 +57,7 @@ impl<P: LogPosition> Monitor<P> {
 
 struct Polling<P> {
     board: Arc<Mutex<Board<P>>>,
-    /// Ends of the log that we have not reached, and when each was seen. An outage counts as an end that is not known.
+    /// Log end offsets not yet reached, with the time each was observed. An outage counts as an unknown end.
     samples: VecDeque<(u64, clock::Instant)>,
     definitions_at: clock::Instant,
     gauges: Gauges,
@@ -90,7 +90,7 @@ impl<P: LogPosition> Polling<P> {
         Ok(())
     }
 
-    /// The lag in seconds is the age of the oldest end that is not reached, so it needs no clock of the source.
+    /// Lag in seconds is the age of the oldest unreached end offset, so it does not depend on the upstream clock.
     fn sample(&mut self, end: u64) {
         let mut board = self.board.lock();
         let reached = board.position.as_ref().map_or(0, P::offset);

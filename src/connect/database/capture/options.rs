@@ -16,7 +16,7 @@ pub(super) const SERVER_ID: &str = "server.id";
 pub(crate) struct SourceOptions {
     pub dialect: Dialect,
     pub login: Login,
-    /// For table names without one.
+    /// The schema of unqualified table names.
     pub schema: String,
     pub slot: String,
     pub publication: String,
@@ -79,11 +79,11 @@ pub(super) struct TableOptions {
     /// As the user wrote it.
     name: String,
     pub snapshot: bool,
-    /// Rows of one chunk of the snapshot at most.
+    /// Maximum rows per snapshot chunk.
     pub batch_size: usize,
     /// Changes with every RESNAPSHOT.
     pub request: String,
-    /// `None`: as the source says.
+    /// `None` inherits the source's setting.
     pub changes_schema: Option<bool>,
 }
 

@@ -1,6 +1,6 @@
 //! Collects packets and offsets into the batches that the source's shard takes.
 //!
-//! Invariant: offsets leave only with a batch that ends at a point where a barrier may follow.
+//! Invariant: offsets are sent only with a batch that a barrier may follow.
 
 use super::contract::Packet;
 use crate::pace::Pace;
@@ -13,10 +13,10 @@ use tokio::sync::mpsc;
 
 /// A batch is sent when it is this large.
 const BATCH_BYTES: usize = 512 << 10;
-/// Small transactions wait so long for others. Fewer, larger batches cost every view less.
+/// How long small transactions wait to be batched. Larger batches are cheaper for every view.
 const LINGER: Duration = Duration::from_millis(10);
 
-/// See the module's documentation.
+/// Buffers packets until their batch is due.
 pub(super) struct Outbox {
     batches: mpsc::Sender<Result<SourceBatch>>,
     packets: StreamBuilder,
@@ -27,7 +27,7 @@ pub(super) struct Outbox {
     is_open: bool,
     /// Packets were added since the last point where a barrier may follow.
     is_inside: bool,
-    /// Why the source stands still.
+    /// Why the source is stalled.
     pub outage: Option<String>,
 }
 
@@ -46,7 +46,7 @@ impl Outbox {
         }
     }
 
-    /// Adds a packet. What was there is sent first if it is large, as a part that no barrier may follow.
+    /// Adds a packet. A full buffer is flushed first, as a batch that no barrier may follow.
     pub async fn push(&mut self, envelope: Envelope, packet: &Packet) -> Result<()> {
         if self.bytes >= 2 * BATCH_BYTES {
             self.send(Offsets::new(), Offsets::new(), true).await?;
@@ -68,17 +68,17 @@ impl Outbox {
         self.is_inside
     }
 
-    /// When what waits should be sent; `None`: nothing waits.
+    /// When the buffer must be flushed; `None` if it is empty.
     pub fn deadline(&self) -> Option<clock::Instant> {
         (self.bytes > 0).then(|| self.sent_at + LINGER)
     }
 
-    /// Whether what waits should be sent before anything is added.
+    /// Whether the buffer should be flushed before more is added.
     pub fn is_due(&self) -> bool {
         self.is_open || self.bytes >= BATCH_BYTES || self.bytes > 0 && self.pace.is_some()
     }
 
-    /// Sends what waits, with the offsets after it and the figures for the catalog. Then waits for the rate limit.
+    /// Flushes the buffer with its offsets and the stats for the catalog, then waits for the rate limit.
     pub async fn close(&mut self, offsets: Offsets, ends: Offsets) -> Result<()> {
         let had_rows = self.bytes > 0;
         self.send(offsets, ends, false).await?;
@@ -97,7 +97,7 @@ impl Outbox {
         Ok(())
     }
 
-    /// Fails the source's job: part of a transaction has left, and the rest cannot follow.
+    /// Fails the source's job: a transaction was partly sent and cannot be completed.
     pub async fn fail(&mut self, error: Error) {
         // The shard may be gone.
         let _ = self.batches.send(Err(error)).await;

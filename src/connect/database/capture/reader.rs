@@ -1,6 +1,6 @@
 //! The reader of a source: applies the log's transactions in order, and keeps its state among the source's offsets.
 //!
-//! Its state changes only together with the packets that it stands for, so after any error it goes on from that state with new connections.
+//! The state changes only together with the corresponding packets, so after any error the reader reconnects and resumes from it.
 
 use super::CaptureContext;
 use super::contract::{Database, Definition, GAP, Log, LogPosition, LogStart, Packet, Transaction};
@@ -25,9 +25,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// Between two looks at what is durable and what the monitor has found.
+/// The interval between checks of the durable offsets and the monitor's results.
 const TICK: Duration = Duration::from_millis(250);
-/// A position without changes is stored at most so often: each time costs a checkpoint.
+/// The minimum interval between stored positions while idle: each costs a checkpoint.
 const IDLE_PROGRESS: Duration = Duration::from_secs(2);
 const FIRST_RETRY: Duration = Duration::from_millis(100);
 const LONGEST_RETRY: Duration = Duration::from_secs(5);
@@ -44,7 +44,7 @@ pub(super) type Step<D> = <<D as Database>::Position as LogPosition>::Step;
 #[derive(Default, Serialize, Deserialize)]
 struct Partial {
     commit: String,
-    /// By table at the source.
+    /// Applied packets per upstream table.
     packets: BTreeMap<String, u64>,
 }
 
@@ -114,18 +114,18 @@ pub(super) fn open<D: Database>(
     Ok(Box::new(Receiver { batches, _task: OwnedTask(spawn::source(capture.run())) }))
 }
 
-/// See the module's documentation.
+/// The task that streams one source's log and snapshots its tables.
 pub(super) struct Capture<D: Database> {
     pub options: Arc<SourceOptions>,
     pub context: CaptureContext,
-    /// After the last transaction that is applied whole.
+    /// The position after the last fully applied transaction.
     pub position: Option<D::Position>,
     partial: Option<Partial>,
     pub tables: BTreeMap<ObjectId, Table<Step<D>>>,
-    /// Our tables, by their table at the source.
+    /// Local tables by upstream table.
     targets: BTreeMap<TableName, Vec<ObjectId>>,
     pub outbox: Outbox,
-    /// The offsets that it started with, less those of tables that it has taken up.
+    /// The initial offsets, minus those of tables already loaded.
     restored: Offsets,
     /// The position and the partial transaction as they were last sent.
     sent: Offsets,
@@ -136,7 +136,7 @@ pub(super) struct Capture<D: Database> {
     replaces_slot: bool,
     tick_at: clock::Instant,
     progress_at: clock::Instant,
-    /// An ALTER TABLE that follows the source, with its table and column.
+    /// A running ALTER TABLE that mirrors an upstream schema change; `altered` has its table and column.
     altering: Pending<Result<()>>,
     altered: Option<(ObjectId, String)>,
     changes: metrics::Counter,
@@ -166,7 +166,7 @@ impl<D: Database> Capture<D> {
         self.outbox.fail(failure).await;
     }
 
-    /// Reports an error, and waits before the next attempt. After a gap, starts a new log if nobody relies on the old one or the user asks for it.
+    /// Reports an error and backs off. After a gap, starts a new log if no table depends on the old one or the user requests it.
     async fn recover(&mut self, error: &Error, wait: Duration) -> Result<()> {
         let outage = Some(with_hint(error));
         if self.outbox.outage != outage {
@@ -244,7 +244,7 @@ impl<D: Database> Capture<D> {
         let until = self.next_chunk_at(copier).map_or(self.tick_at, |at| at.min(self.tick_at));
         let mut catalog = self.context.catalog.clone();
         loop {
-            // What has arrived goes first, but cannot keep the rest waiting.
+            // Queued transactions go first, up to a bound that prevents starvation.
             for _ in 0..1024 {
                 if log.is_empty() {
                     break;
@@ -287,7 +287,7 @@ impl<D: Database> Capture<D> {
         Ok(opened.log)
     }
 
-    /// Takes up new tables, follows altered ones and forgets dropped ones.
+    /// Adds, updates and removes tables to match the catalog.
     fn read_catalog(&mut self) -> Result<()> {
         let catalog = self.context.catalog.borrow_and_update().clone();
         // A table that is visible is attached to the source, and stays so after a crash.
@@ -308,7 +308,7 @@ impl<D: Database> Capture<D> {
         Ok(())
     }
 
-    /// Acknowledges what is durable, and acts on what the monitor has found.
+    /// Acknowledges the durable position and applies the monitor's results.
     async fn tick(&mut self, log: &Log<D::Position>) -> Result<()> {
         self.tick_at = clock::now() + TICK;
         let is_sweeping = self.tables.values().any(|table| table.state.phase == Phase::Sweeping);
@@ -334,7 +334,7 @@ impl<D: Database> Capture<D> {
         self.flush(false).await
     }
 
-    /// Ends the snapshots that have only their sweep left. The sweep reads the table as of a barrier, so one must lie behind the snapshot's rows.
+    /// Finishes snapshots that only need their sweep. The sweep reads the table as of a barrier, so one must follow the snapshot's rows.
     async fn sweep(&mut self, durable: &Offsets) -> Result<()> {
         for (id, table) in self.tables.iter_mut().filter(|(_, table)| table.state.phase == Phase::Sweeping) {
             let stored = stored::<TableState>(durable, &state_note(*id))?;
@@ -347,7 +347,7 @@ impl<D: Database> Capture<D> {
         Ok(())
     }
 
-    /// Follows new and dropped columns, one at a time. A statement that succeeds restarts this reader.
+    /// Mirrors added and dropped columns, one at a time. A successful statement restarts this reader.
     fn change_schemas(&mut self) {
         if let Some((id, column)) = self.altered.take() {
             match (self.altering.wait().now_or_never(), self.tables.get_mut(&id)) {
@@ -390,7 +390,7 @@ impl<D: Database> Capture<D> {
         if self.outbox.is_due() { self.flush(false).await } else { Ok(()) }
     }
 
-    /// Sends a transaction's packets, and moves the position behind it. No barrier may follow yet.
+    /// Sends a transaction's packets and advances the position past it. No barrier may follow yet.
     pub async fn forward(&mut self, transaction: Transaction<Step<D>>) -> Result<()> {
         self.note(&transaction);
         for packet in transaction.rows.into_packets() {
@@ -400,7 +400,7 @@ impl<D: Database> Capture<D> {
         Ok(())
     }
 
-    /// Tells the tables what a transaction means for their snapshots.
+    /// Updates the tables' snapshot state for a transaction.
     fn note(&mut self, transaction: &Transaction<Step<D>>) {
         for (name, disturbance) in &transaction.disturbed {
             self.tables.values_mut().filter(|table| table.name == *name).for_each(|table| table.disturb(disturbance));
@@ -451,7 +451,7 @@ impl<D: Database> Capture<D> {
             if undurable_bytes > self.context.transaction_bytes {
                 undurable_bytes = 0;
                 self.wait_durable().await?;
-                // Compaction and the allocator need a moment to give memory back. What others hold must not stop the source.
+                // Compaction and the allocator need time to release memory. The wait is bounded, so other memory users cannot stall the source.
                 let until = clock::now() + MEMORY_WAIT;
                 while (self.context.is_memory_short)() && clock::now() < until {
                     clock::sleep(SHORT_WAIT).await;
@@ -485,7 +485,7 @@ impl<D: Database> Capture<D> {
         self.context.host.set_incomplete(false).await
     }
 
-    /// Sends what waits, with the state after it. Unless `is_urgent`, a new position alone may wait.
+    /// Flushes the outbox with the current state. Unless `is_urgent`, a position-only update may be deferred.
     pub async fn flush(&mut self, is_urgent: bool) -> Result<()> {
         let mut offsets = Offsets::new();
         for (id, table) in self.tables.iter_mut().filter(|(_, table)| table.is_dirty) {

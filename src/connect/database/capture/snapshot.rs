@@ -1,8 +1,9 @@
-//! Copies tables while the log goes on, without locks.
+//! Snapshots tables without locks while the log keeps streaming.
 //!
-//! Each chunk is read in a snapshot of its own. The log is then applied up to that snapshot: first the transactions that it has, then the chunk,
-//! then those that had committed in the log but were not yet visible. No barrier comes between them, so a chunk never takes a row back in time
-//! and never ahead of its transaction. Which keys are copied is known only to the source, in its own collation: changes are applied to all keys.
+//! Each chunk is read in its own snapshot. The log is then applied up to that snapshot: first the visible transactions, then the chunk,
+//! then the transactions that had committed in the log but were not yet visible. No barrier separates them, so a chunk never reverts a
+//! row or exposes it before its transaction. Changes are applied to all keys, because only the upstream collation can tell which keys
+//! are already copied.
 //!
 //! A table without a key is read in one snapshot. Its changes add and remove occurrences of rows, which commutes with the rest of the scan.
 
@@ -19,13 +20,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// The size that chunks aim at. The log waits while one is read.
+/// The target chunk size. The log is paused while a chunk is read.
 const CHUNK_BYTES: usize = 3 << 20;
 /// Transactions that may be held back for one chunk.
 const MAX_HELD: usize = 10_000;
-/// After a snapshot that could not be placed in the log, or while writers are waited for.
+/// The delay after a snapshot that could not be aligned with the log, and between polls for open writers.
 const SHORT_WAIT: Duration = Duration::from_millis(10);
-/// After an error, and for the log to reach a snapshot.
+/// The delay after an error, and the timeout for the log to reach a snapshot.
 const LONG_WAIT: Duration = Duration::from_secs(2);
 
 /// The connection that snapshots are read over.
@@ -34,7 +35,7 @@ pub(super) struct Copier<D> {
     scan: Option<Scan>,
 }
 
-/// A table without a key that is being read.
+/// A running scan of a table without a key.
 struct Scan {
     table: ObjectId,
     generation: u64,
@@ -45,7 +46,7 @@ struct Scan {
 /// Keys and rows of one chunk.
 struct Chunk {
     rows: Spool,
-    /// Without those that were read again.
+    /// The row count, excluding rereads.
     count: usize,
     last_key: Vec<String>,
     is_last: bool,
@@ -92,10 +93,10 @@ pub(super) async fn read<D: Database>(
 }
 
 impl<S: Clone> Table<S> {
-    /// Notes a commit that the next snapshot must have.
+    /// Records a commit that must be visible in the next snapshot.
     pub(super) fn note_applied(&mut self, step: &S) {
         if self.applied.len() == MAX_HELD {
-            // Waiting for the table's writers gives the same certainty.
+            // Waiting for the table's writers gives the same guarantee.
             (self.applied, self.writers) = (Vec::new(), None);
         }
         self.applied.push(step.clone());
@@ -109,13 +110,13 @@ impl<S: Clone> Table<S> {
 }
 
 impl<D: Database> Capture<D> {
-    /// Tables take turns. Those without a key are scanned one after the other.
+    /// Picks tables round-robin. Tables without a key are scanned one at a time.
     fn next_table(&self, copier: &Copier<D>) -> Option<&Table<Step<D>>> {
         let waiting = self.tables.values().filter(|table| table.is_copying() && (table.has_key() || copier.scan.is_none()));
         waiting.min_by_key(|table| table.next_chunk_at)
     }
 
-    /// When a snapshot can go on.
+    /// When the next chunk is due.
     pub(super) fn next_chunk_at(&self, copier: &Copier<D>) -> Option<clock::Instant> {
         self.next_table(copier).map(|table| table.next_chunk_at)
     }
@@ -175,7 +176,7 @@ impl<D: Database> Capture<D> {
         for (_, transaction) in visible {
             self.forward(transaction).await?;
         }
-        // Too many moved keys start the copy again.
+        // Too many key changes restart the snapshot.
         if self.tables[&id].version == version {
             self.forward_chunk(id, chunk, copier).await?;
         }
@@ -205,7 +206,8 @@ impl<D: Database> Capture<D> {
         Ok(())
     }
 
-    /// Reads the log up to a snapshot. From the first transaction on that it may lack, they are held. `false`: it cannot be used.
+    /// Reads the log up to a snapshot, holding back all transactions from the first that may be invisible in it.
+    /// Returns `false` if the snapshot is unusable.
     async fn align(
         &mut self,
         id: ObjectId,
@@ -318,7 +320,7 @@ impl<D: Database> Capture<D> {
         (matches!(table.state.phase, Phase::Copying(_)) && table.state.generation == scan.generation).then_some(table)
     }
 
-    /// Takes what [`Copier::scanned`] gave. Returns whether the scan is over.
+    /// Handles a result of [`Copier::scanned`]. Returns whether the scan has ended.
     pub(super) async fn take_scanned(&mut self, packet: Result<Option<Packet>>, copier: &mut Copier<D>) -> Result<bool> {
         let scan = copier.scan.take();
         let Some(table) = scan.as_ref().and_then(|scan| self.scanned_table(scan)) else { return Ok(true) };

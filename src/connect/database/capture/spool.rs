@@ -24,13 +24,13 @@ pub(crate) struct Layout {
     pub header: Vec<u8>,
 }
 
-/// What is there of one table.
+/// The spooled rows of one table.
 struct TableRows {
     layout: Arc<Layout>,
     /// The packet that is being filled.
     open: Packet,
     sealed_bytes: usize,
-    /// New keys of rows whose other values the log leaves out. One more than [`MAX_MOVED_KEYS`] stands for more.
+    /// New keys of rows whose other values the log omits. A length above [`MAX_MOVED_KEYS`] means overflow.
     moved: Vec<KeyValues>,
 }
 
@@ -50,17 +50,17 @@ struct Sealed {
 pub(super) struct TablePacket {
     pub layout: Arc<Layout>,
     pub packet: Packet,
-    /// It is a TRUNCATE, and nothing else.
+    /// The packet holds only a TRUNCATE.
     pub truncates: bool,
 }
 
-/// See the module's documentation.
+/// A buffer of packets that spills to disk.
 pub(crate) struct Spool {
     dir: Arc<PathBuf>,
     tables: Vec<TableRows>,
     sealed: Vec<Sealed>,
     memory_bytes: usize,
-    /// With its length.
+    /// The spill file and its length.
     file: Option<(File, u64)>,
 }
 
@@ -155,7 +155,7 @@ impl Spool {
         Ok(Stored::File { offset, length: bytes.len() })
     }
 
-    /// The size of some tables' rows.
+    /// The total size of the tables that `counts` selects.
     pub fn bytes(&self, counts: impl Fn(&TableName) -> bool) -> usize {
         self.tables.iter().filter(|rows| counts(&rows.layout.table)).map(|rows| rows.sealed_bytes + rows.open.bytes.len()).sum()
     }

@@ -1,4 +1,4 @@
-//! One captured table: how far its copy is, and what starts it again.
+//! The state of one CDC table: snapshot progress, and the events that restart a snapshot.
 
 use super::contract::{Definition, Disturbance, KeyValues};
 use super::options::{SourceOptions, TableOptions};
@@ -16,49 +16,49 @@ use std::sync::Arc;
 /// Rows of a snapshot's first chunk. Later ones are sized by their bytes.
 const FIRST_CHUNK_ROWS: usize = 256;
 
-/// How far a copy is.
+/// The progress of a table's snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Phase {
-    /// A snapshot is to begin.
+    /// The snapshot has not started.
     #[default]
     Pending,
     /// Keys up to these SQL constants are copied.
     Copying(Vec<String>),
-    /// Rows that the snapshot did not have are to be deleted.
+    /// Rows absent from the snapshot remain to be deleted.
     Sweeping,
     Streaming,
     /// Changes were missed, for this reason. The table keeps its rows until RESNAPSHOT.
     Stale(String),
 }
 
-/// What is stored of a table, among the source's offsets.
+/// A table's persistent state, stored among the source's offsets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct TableState {
     pub phase: Phase,
     /// Counts snapshots, and TRUNCATEs of a table without a key.
     pub generation: u64,
-    /// Changes of the log go to the table.
+    /// Whether log changes are applied to the table.
     pub follows: bool,
-    /// A snapshot reads rows.
+    /// Whether the snapshot reads rows.
     pub copies: bool,
     /// Rows that the snapshot has read.
     pub rows: u64,
-    /// Keys that a row has moved to, possibly before it was copied.
+    /// New keys of rows whose key changed, possibly before they were copied.
     pub rereads: Vec<KeyValues>,
     /// The last RESNAPSHOT that was seen.
     pub request: String,
-    /// That one has not begun.
+    /// That RESNAPSHOT has not started yet.
     pub is_requested: bool,
     pub definition: Option<Definition>,
     /// Our columns when the snapshot began.
     pub columns: Vec<String>,
-    /// Columns at the source whose arrival or removal was dealt with.
+    /// Upstream columns whose addition or removal has been handled.
     pub known: Option<BTreeSet<String>>,
-    /// Why it was last copied again, or why a schema change was not followed.
+    /// The reason for the last new snapshot, or for a skipped schema change.
     pub note: Option<String>,
 }
 
-/// A table with what is not stored of it. `S`: a step of the log.
+/// A table's persistent and in-memory state. `S` is the log's step type.
 pub(super) struct Table<S> {
     pub relation: Arc<Relation>,
     pub options: TableOptions,
@@ -66,24 +66,24 @@ pub(super) struct Table<S> {
     pub state: TableState,
     /// `state` or `trouble` has changed since it was sent.
     pub is_dirty: bool,
-    /// Counts the definitions that it has taken or given up, so that an older one is not taken for news.
+    /// Incremented when the definition is set or cleared, so that stale monitor results are ignored.
     pub version: u64,
     /// The transactions that a snapshot waits for; `None`: the source was not asked yet.
     pub writers: Option<Vec<String>>,
-    /// Commits that were applied since its last chunk. The next snapshot must have them.
+    /// Commits applied since the last chunk. They must be visible in the next snapshot.
     pub applied: Vec<S>,
     pub next_chunk_at: clock::Instant,
     pub chunk_rows: usize,
-    /// Why its snapshot does not go on.
+    /// Why the snapshot is stalled.
     pub trouble: Option<String>,
 }
 
-/// The position of a column among those at the source. An exact match goes before one in another case.
+/// The index of an upstream column. An exact match wins over a case-insensitive one.
 pub(super) fn source_column(definition: &Definition, name: &str) -> Option<usize> {
     eddyline_formats::changes::find_column(definition.columns.iter().map(|column| column.name.as_str()), name)
 }
 
-/// Whether our key has the columns by which the log names rows.
+/// Checks that the table's key matches the upstream replica identity.
 pub(super) fn check_key(spec: &ConnectorSpec, definition: &Definition) -> Result<()> {
     let ours = spec.key.iter().map(|at| source_column(definition, &spec.columns[*at].name).map(|at| &definition.columns[at].name));
     if ours.collect::<BTreeSet<_>>() == definition.key.iter().map(Some).collect() {
@@ -131,7 +131,7 @@ impl<S> Table<S> {
         matches!(self.state.phase, Phase::Pending | Phase::Copying(_))
     }
 
-    /// Follows ALTER TABLE.
+    /// Applies ALTER TABLE.
     pub fn take_relation(&mut self, relation: &Arc<Relation>) -> Result<()> {
         self.relation = relation.clone();
         self.options = TableOptions::parse(self.spec())?;
@@ -143,7 +143,7 @@ impl<S> Table<S> {
         }
         let columns: Vec<String> = self.spec().columns.iter().map(|column| column.name.clone()).collect();
         if columns != self.state.columns {
-            // Rows without a key are told apart by all their values.
+            // Rows without a key are identified by all their values.
             let needs_copy = !self.has_key() || columns.iter().any(|name| !self.state.columns.contains(name));
             (self.state.columns, self.is_dirty) = (columns, true);
             if needs_copy && self.state.copies {
@@ -153,7 +153,7 @@ impl<S> Table<S> {
         Ok(())
     }
 
-    /// Copies it again from the start, unless it is stale.
+    /// Restarts the snapshot, unless the table is stale.
     pub fn restart(&mut self) {
         if !matches!(self.state.phase, Phase::Stale(_)) {
             (self.state.phase, self.state.rows) = (Phase::Pending, 0);
@@ -163,7 +163,7 @@ impl<S> Table<S> {
         }
     }
 
-    /// The connection of its snapshot is gone. Without a key there is no place to resume at.
+    /// Handles the loss of the snapshot connection. A scan without a key cannot resume.
     pub fn interrupt(&mut self) {
         if !self.has_key() && matches!(self.state.phase, Phase::Copying(_)) {
             self.restart();
@@ -178,7 +178,7 @@ impl<S> Table<S> {
         (self.is_dirty, self.trouble) = (true, None);
     }
 
-    /// Takes what the log says instead of rows.
+    /// Handles a log event that cannot be applied as row changes.
     pub fn disturb(&mut self, disturbance: &Disturbance) {
         match disturbance {
             Disturbance::Changed(reason) => {
@@ -191,7 +191,7 @@ impl<S> Table<S> {
         }
     }
 
-    /// Takes what the source says of the table now. `needs_definitions`: see [`super::contract::Database`].
+    /// Handles the current upstream definition. For `needs_definitions`, see [`super::contract::Database`].
     pub fn observe(&mut self, found: Result<Definition>, needs_definitions: bool) {
         if matches!(self.state.phase, Phase::Stale(_)) {
             return;
@@ -216,7 +216,7 @@ impl<S> Table<S> {
         self.version += 1;
     }
 
-    /// Takes keys that rows have moved to without all their values.
+    /// Records the new keys of rows whose key change was logged without all values.
     pub fn note_moved(&mut self, keys: &[KeyValues]) {
         if keys.is_empty() || !matches!(self.state.phase, Phase::Copying(_)) {
             return;
@@ -228,12 +228,12 @@ impl<S> Table<S> {
         }
     }
 
-    /// The source has truncated it.
+    /// Handles an upstream TRUNCATE.
     pub fn note_truncate(&mut self) {
         if !self.has_key() {
             self.state.generation += 1;
             self.is_dirty = true;
-            // What is left of the snapshot is older.
+            // The rest of the snapshot predates the TRUNCATE.
             if matches!(self.state.phase, Phase::Copying(_) | Phase::Sweeping) {
                 self.state.phase = Phase::Streaming;
             }
@@ -251,14 +251,14 @@ impl<S> Table<S> {
         self.trouble = trouble;
     }
 
-    /// How its packets are addressed now.
+    /// The current envelope of its packets.
     pub fn envelope(&self) -> Envelope {
         let is_marking = self.state.generation > 1 && matches!(self.state.phase, Phase::Copying(_) | Phase::Sweeping);
         let generation = if is_marking || !self.has_key() { self.state.generation } else { 0 };
         Envelope { table: self.relation.id, generation, is_copying: self.is_copying() }
     }
 
-    /// What the catalog shows.
+    /// The status shown in the system catalog.
     pub fn status(&self) -> TableStatus {
         let definition = self.state.definition.as_ref();
         let is_gone = |name: &&String| definition.is_some_and(|definition| source_column(definition, name).is_none());
@@ -279,7 +279,7 @@ impl<S> Table<S> {
         }
     }
 
-    /// The ALTER TABLE that follows the next new or dropped column of the source, and that column.
+    /// The ALTER TABLE for the next column added or dropped upstream, and the column's name.
     pub fn schema_change(&mut self, is_wanted: bool) -> Option<(String, String)> {
         let (definition, known) = (self.state.definition.as_ref()?, self.state.known.as_mut()?);
         let ours = |name: &str| {
@@ -308,7 +308,7 @@ impl<S> Table<S> {
         None
     }
 
-    /// That statement has failed for good.
+    /// Records that a schema change failed permanently.
     pub fn give_up_schema_change(&mut self, column: String, error: &Error) {
         self.state.note = Some(format!("the change of column \"{column}\" was not followed: {}", error.message()));
         let known = self.state.known.get_or_insert_default();

@@ -1,8 +1,8 @@
-//! VERIFY TABLE: compares a copy with its source at one position of the log, while both go on.
+//! VERIFY TABLE: compares a table with its upstream table at one log position, without pausing either.
 //!
-//! The source is read in a snapshot, and the copy at a checkpoint behind it. A second reader of the log brings the snapshot's rows to that
-//! checkpoint. The first pass sums digests of rows by bucket, so memory does not grow with the table; a second one names the keys in the
-//! buckets that differ.
+//! The upstream table is read in a snapshot, and the copy at a later checkpoint. A second log reader rolls the snapshot's rows forward
+//! to that checkpoint. The first pass sums row digests by bucket, so memory does not grow with the table. A second pass lists the keys
+//! in the buckets that differ.
 
 use super::admin::source_options;
 use super::contract::{Database, Definition, LogPosition, LogStart, OpenLog, Packet, Rows};
@@ -29,14 +29,14 @@ use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64;
 
 const BUCKETS: usize = 1 << 20;
-/// Differences that are named.
+/// The maximum number of reported differences.
 const MAX_DIFFERENCES: usize = 1000;
-/// How long the copy's position may stand still while it is behind the snapshot.
+/// How long the copy may make no progress towards the snapshot.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Snapshots that are tried when the server cannot say whether one has a change of a table without a key.
+/// Snapshot attempts for a table without a key, where a change of unknown visibility forces a retry.
 const ATTEMPTS: usize = 200;
 
-/// Our side of the comparison.
+/// The local copy of the table.
 #[async_trait]
 pub trait StoredCopy: Send + Sync {
     /// Pins the last durable checkpoint, and returns the source's offsets in it.
@@ -62,13 +62,14 @@ pub struct Comparison {
     pub rows: i64,
     /// `None`: the copy does not follow the log, and was compared as it stands.
     pub position: Option<String>,
-    /// The first ones.
+    /// The first differences found.
     pub differences: Vec<Difference>,
-    /// There are more.
+    /// Whether `differences` is truncated.
     pub is_cut: bool,
 }
 
-/// Compares. `is_running`: the source follows its log. Fails with 40001 if the table is about to be copied again.
+/// Compares a table with its upstream table. `is_running` says whether the source is streaming.
+/// Fails with 40001 if the table is about to be snapshotted again.
 pub async fn verify(
     source: &ConnectorSpec,
     id: ObjectId,
@@ -128,11 +129,11 @@ impl Encoder {
 struct Overlay {
     /// Key, values and action, in log order.
     changes: Vec<(Vec<u8>, Values, i64)>,
-    /// The snapshot's rows are gone.
+    /// The table was truncated after the snapshot.
     is_truncated: bool,
 }
 
-/// One table on both sides.
+/// Reads both sides of one table.
 struct Sides<'a, D> {
     database: D,
     definition: Definition,
@@ -202,7 +203,7 @@ fn try_again(reason: &str) -> Error {
 }
 
 impl<D: Database> Sides<'_, D> {
-    /// Takes the snapshot, pins the copy behind it, and collects the changes between them. Returns the copy's position.
+    /// Takes the snapshot, pins a later checkpoint of the copy, and collects the changes between them. Returns the copy's position.
     async fn align(&mut self, id: ObjectId) -> Result<D::Position> {
         'attempts: for _ in 0..ATTEMPTS {
             let opening = self.database.open_log(LogStart::WithSnapshot, vec![self.definition.clone()], std::env::temp_dir());
@@ -224,7 +225,7 @@ impl<D: Database> Sides<'_, D> {
                 if transaction.disturbed.iter().any(|(name, _)| *name == self.definition.name) {
                     return Err(changing());
                 }
-                // Changes by key may be applied twice; changes of occurrences may not.
+                // Keyed changes are idempotent; changes without a key are not.
                 if goal.is_none() && self.table.key.is_empty() && transaction.touches(&self.definition.name) {
                     continue 'attempts;
                 }
@@ -269,7 +270,7 @@ impl<D: Database> Sides<'_, D> {
         Ok(())
     }
 
-    /// Gives `add` each row's key and digest, and how often source and copy have it. Returns the source's rows that our columns cannot hold.
+    /// Calls `add` with each row's key, digest, and multiplicity upstream and in the copy. Returns the upstream rows that fail conversion.
     async fn visit(&mut self, add: &mut (dyn FnMut(&[u8], u64, i64, i64) + Send)) -> Result<Vec<ErrorRecord>> {
         let (encoder, has_key) = (&self.encoder, !self.table.key.is_empty());
         let changed = self.overlay.changes.iter().filter(|_| has_key);

@@ -1,7 +1,8 @@
-//! The binary log: from its events to whole transactions.
+//! Decodes binary log events into transactions.
 //!
-//! Row events carry no column names by default, so they are read by the definition that a table had when its snapshot began. Any statement on the
-//! table ends that: its changes are left out until a new snapshot has a new definition. No event is skipped unless it is known to change nothing.
+//! Row events carry no column names by default, so they are decoded with the table's definition from the start of its snapshot. Any
+//! statement on the table invalidates that definition: its changes are dropped until a new snapshot begins. No other event is skipped
+//! unless it is known to change nothing.
 
 use super::client::{Client, convert, within};
 use super::position::{Commit, FILE_BITS, GtidPosition, offset};
@@ -22,17 +23,17 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Half a second, in nanoseconds, under the names of old and new servers.
+/// Sets a heartbeat of half a second (in nanoseconds) under both the old and the new variable name.
 const SESSION: &str = "SET @master_heartbeat_period = 500000000, @source_heartbeat_period = 500000000, @source_binlog_checksum = 'ALL'";
 
-/// Asks for all transactions that are not in a set.
+/// Requests all transactions outside a GTID set.
 pub(super) async fn request(mut client: Client, server_id: u32, position: &GtidPosition) -> Result<BinlogStream> {
     client.query(SESSION).await?;
     let known = position.parts().map(|part| part.parse::<Sid<'_>>().map_err(undecodable)).collect::<Result<Vec<_>>>()?;
     within(client.timeout, client.connection.get_binlog_stream(BinlogStreamRequest::new(server_id).with_gtid().with_gtid_set(known))).await
 }
 
-/// A table whose changes are wanted.
+/// A replicated table.
 struct Followed {
     layout: Arc<Layout>,
     kinds: Vec<Kind>,
@@ -43,11 +44,11 @@ pub(super) struct Decoder {
     tables: Vec<Followed>,
     sender: LogSender<Commit>,
     offset: u64,
-    /// Of the transaction that is being sent.
+    /// The GTID of the current transaction.
     gtid: Option<(Arc<str>, u64)>,
-    /// It ends with a commit, not with its first statement.
+    /// The transaction ends with a commit, not with its first statement.
     has_begun: bool,
-    /// Its events come out of a compressed one, and have no places of their own.
+    /// The transaction's events come from a compressed payload and have no offsets of their own.
     is_compressed: bool,
     rows: Spool,
     disturbed: Vec<(TableName, Disturbance)>,
@@ -86,7 +87,7 @@ impl Decoder {
         }
     }
 
-    /// Events have only the low 32 bits of their place.
+    /// Events carry only the low 32 bits of their offset.
     fn move_to(&mut self, place: u32) {
         if place != 0 && !self.is_compressed {
             self.offset += u64::from(place.wrapping_sub(self.offset as u32));

@@ -1,4 +1,4 @@
-//! What MySQL says of its settings and tables, and whether its log can describe every change.
+//! Reads MySQL's settings and table definitions, and checks that the binary log records every change.
 
 use super::{Client, Source, binlog, client, values};
 use crate::database::capture::contract::{Admin, Catalog, Definition, SourceColumn, not_ready};

@@ -10,24 +10,24 @@ use std::time::Duration;
 
 /// ER_SOURCE_FATAL_ERROR_READING_BINLOG.
 const BINLOG_UNREADABLE: u16 = 1236;
-/// Strict, so that a target refuses a value instead of cutting it. A long `net_write_timeout` lets us be slow.
+/// Strict mode makes a target reject values instead of truncating them. A long `net_write_timeout` tolerates backpressure.
 const SESSION: &str = "SET NAMES utf8mb4, time_zone = '+00:00', autocommit = 1, net_write_timeout = 86400, \
                        sql_mode = 'STRICT_ALL_TABLES,NO_BACKSLASH_ESCAPES,NO_AUTO_VALUE_ON_ZERO,NO_ENGINE_SUBSTITUTION'";
 
-/// See the module's documentation.
+/// A MySQL connection and its response timeout.
 pub(crate) struct Client {
     pub(super) connection: Conn,
     pub(super) timeout: Duration,
 }
 
-/// Our error for the library's. Those of the server keep their SQLSTATE.
+/// Converts a client error. Server errors keep their SQLSTATE.
 pub(super) fn convert(error: mysql_async::Error) -> Error {
     match error {
         mysql_async::Error::Server(error) => {
             let state = match error.code {
                 // Access denied, to a database, table, column or command.
                 1044 | 1142 | 1143 | 1227 => SqlState::INSUFFICIENT_PRIVILEGE,
-                // Errors of a row's values that have no class of their own: cut, no default, wrong text, CHECK.
+                // Data errors without an SQLSTATE class of their own: truncation, missing default, invalid string, CHECK.
                 1265 | 1364 | 1366 | 3819 => SqlState::DATA_EXCEPTION,
                 // The same code says that another replica has our server ID, or that the server is stopping.
                 BINLOG_UNREADABLE if error.message.contains("purged") => return crate::database::capture::contract::gap(error.message),
@@ -39,7 +39,7 @@ pub(super) fn convert(error: mysql_async::Error) -> Error {
     }
 }
 
-/// Waits for the server.
+/// Awaits a response, up to the timeout.
 pub(super) async fn within<T>(timeout: Duration, answer: impl Future<Output = mysql_async::Result<T>>) -> Result<T> {
     let late = || connection_failed(format!("the connection to MySQL was lost: no answer for {} s", timeout.as_secs()));
     clock::timeout(timeout, answer).await.ok_or_else(late)?.map_err(convert)
@@ -55,7 +55,7 @@ pub(super) fn bytes(row: &Row, at: usize) -> Option<&[u8]> {
 
 impl Client {
     pub async fn connect(login: &Login) -> Result<Self> {
-        // The library builds its TLS configuration from the default of the process, which may be there already.
+        // The library uses the process's default TLS provider, which may already be installed.
         let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
         let roots = login.root_certificates()?;
         let tls = SslOpts::default()
@@ -83,7 +83,7 @@ impl Client {
         match clock::timeout(CONNECT_TIMEOUT, connecting).await {
             Some(Ok(connection)) => Ok(Client { connection, timeout: login.timeout }),
             Some(Err(error @ mysql_async::Error::Server(_))) => Err(convert(error)),
-            // For a user that does not exist the server names a plugin at random, so that the name gives nothing away.
+            // For an unknown user the server names a random plugin, to prevent user enumeration.
             Some(Err(mysql_async::Error::Driver(DriverError::UnknownAuthPlugin { name }))) => Err(Error::user(
                 SqlState::of_code("28000"),
                 format!("MySQL: user '{}' does not exist, or its authentication plugin {name} is not supported", login.user),

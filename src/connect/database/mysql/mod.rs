@@ -28,7 +28,7 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 use values::Kind;
 
-/// Nothing waits long for a lock: the log stands still meanwhile.
+/// Lock waits are short because they stall the log.
 const SESSION: &str = "SET lock_wait_timeout = 2, transaction_isolation = 'REPEATABLE-READ'";
 
 /// A connection to the server that is captured.
@@ -48,7 +48,7 @@ impl Source {
         first(&self.client.query("SELECT @@GLOBAL.gtid_executed").await?, 0).parse()
     }
 
-    /// Fails unless the server has all changes behind a position, and has had all before it.
+    /// Fails unless the server retains all changes after a position and has executed all before it.
     async fn check_continues(&mut self, ours: &GtidPosition) -> Result<()> {
         if !ours.includes(&first(&self.client.query("SELECT @@GLOBAL.gtid_purged").await?, 0).parse()?) {
             return Err(gap("the server has purged binary logs that were not read (binlog_expire_logs_seconds)"));
@@ -64,7 +64,7 @@ impl Source {
     }
 }
 
-/// The query for some rows. Behind the columns come the key's values in the form that compares as the index is ordered.
+/// The snapshot query. The key's values follow the columns, in a form that compares in index order.
 fn select(table: &Definition, kinds: &[Kind], key: &[usize], rows: &Rows<'_>) -> Result<String> {
     let name = |at: usize| MySql.identifier(&table.columns[at].name);
     let mut selected: Vec<String> = kinds.iter().enumerate().map(|(at, kind)| kind.selected(&name(at))).collect();
@@ -123,7 +123,7 @@ impl Database for Source {
         spool_dir: PathBuf,
     ) -> Result<OpenLog<GtidPosition>> {
         let (position, uncertain_until, server_id) = match start {
-            // Its offset is that of another connection, perhaps to another server.
+            // The saved offset belongs to another connection, possibly to another server.
             LogStart::At(ours) => (self.check_continues(&ours).await.and_then(|()| ours.to_string().parse())?, 0, self.options.server_id),
             LogStart::Anywhere | LogStart::Anew => (self.executed().await?, 0, self.options.server_id),
             LogStart::WithSnapshot => {

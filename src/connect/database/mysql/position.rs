@@ -1,6 +1,6 @@
-//! Positions in MySQL's binary log, and where a snapshot stands in it.
+//! Binary log positions and snapshot visibility for MySQL.
 //!
-//! What is stored is a set of GTIDs, which holds on every server of a replication topology. File and offset count only on the one that is read.
+//! The stored position is a GTID set, valid on every server of a replication topology. File offsets are valid on one server only.
 
 use crate::database::capture::contract::{Cut, LogPosition, Visibility};
 use eddyline_types::{Error, Result};
@@ -9,22 +9,22 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-/// Bits of an offset that are the place in the file. The others are the file's number.
+/// The low bits of an offset hold the position within the file; the rest hold the file number.
 pub(super) const FILE_BITS: u32 = 40;
-/// The text of a set without GTIDs. An empty text would be no position at all.
+/// The text of an empty GTID set. An empty string would mean no position.
 const EMPTY: &str = "none";
 
-/// The offset of a place in a file such as `binlog.000012`.
+/// The offset of a position in a file such as `binlog.000012`.
 pub(super) fn offset(file: &str, position: u64) -> u64 {
     file.rsplit('.').next().and_then(|number| number.parse::<u64>().ok()).unwrap_or(0) << FILE_BITS | position
 }
 
-/// The transactions that are read.
+/// The set of transactions read so far.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct GtidPosition {
-    /// By server UUID, with `:tag` if it has one: ascending ranges with both ends, none touching the next.
+    /// Sorted, inclusive, non-adjacent ranges by server UUID (with `:tag`, if any).
     ranges: BTreeMap<String, Vec<(u64, u64)>>,
-    /// 0 until the server has said it.
+    /// 0 until the server reports it.
     offset: u64,
 }
 
@@ -114,7 +114,7 @@ impl LogPosition for GtidPosition {
     }
 }
 
-/// Without a lock, MySQL says of a snapshot only that it has what was executed before it, and nothing behind the end of the log after it.
+/// Bounds on a lock-free snapshot: it contains all transactions in `before`, and none after the offset `end`.
 pub(crate) struct GtidBounds {
     pub before: GtidPosition,
     pub end: u64,

@@ -1,6 +1,6 @@
 //! Statements in the binary log: which tables they may have changed.
 //!
-//! The grammar is not parsed. A statement that is not known to be harmless counts for every table whose name it contains, which is then copied again.
+//! Statements are only tokenized. One that is not known to be harmless triggers a new snapshot of every table whose name it contains.
 
 use crate::database::TableName;
 
@@ -36,7 +36,7 @@ fn tokens(mut rest: &str) -> Vec<Token> {
     while let Some(c) = rest.chars().next() {
         let is_word = |c: char| c.is_alphanumeric() || matches!(c, '_' | '$') || !c.is_ascii();
         let length = match c {
-            // The server runs what is in such a comment.
+            // MySQL executes the contents of these comments.
             '/' if rest.starts_with("/*!") => 3 + rest[3..].bytes().take_while(u8::is_ascii_digit).count(),
             '/' if rest.starts_with("/*") => after(rest, "*/"),
             '-' if rest.starts_with("-- ") => after(rest, "\n"),
@@ -70,7 +70,7 @@ impl<'a> Statement<'a> {
         self.tokens.get(at).filter(|token| !token.is_quoted).map(|token| token.text.to_ascii_uppercase()).unwrap_or_default()
     }
 
-    /// Whether it opens a transaction that goes on behind it.
+    /// Whether it begins a multi-statement transaction.
     pub fn opens(&self) -> bool {
         let count = self.tokens.len();
         self.effect() == Effect::Begin || count > 2 && self.word(count - 2) == "START" && self.word(count - 1) == "TRANSACTION"

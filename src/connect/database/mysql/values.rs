@@ -1,4 +1,4 @@
-//! MySQL's values as the text of ours. A snapshot and the binary log give equal values the same meaning.
+//! Converts MySQL values to PostgreSQL text format, consistently for snapshots and the binary log.
 
 use crate::database::capture::contract::SourceColumn;
 use eddyline_formats::changes::push_value;
@@ -23,7 +23,7 @@ pub(super) enum Kind {
     Year,
     /// `None`: UTF-8.
     Text(Option<&'static Encoding>),
-    /// The log cuts zeros off the end of a `BINARY(n)`.
+    /// The log strips trailing zeros from `BINARY(n)`.
     Bytes {
         length: usize,
     },
@@ -128,7 +128,7 @@ pub(super) fn hex(bytes: &[u8]) -> String {
 }
 
 impl Kind {
-    /// What a snapshot selects. FLOAT would be printed with six digits only.
+    /// The select expression for a snapshot. A plain FLOAT would be printed with only six digits.
     pub fn selected(&self, column: &str) -> String {
         match self {
             Kind::Float => format!("CAST({column} AS DOUBLE)"),
@@ -235,7 +235,7 @@ fn write_json(document: &JsonDom, out: &mut String) {
         JsonDom::Container(JsonContainer::Object(members)) => {
             out.push('{');
             for (at, (name, value)) in members.iter().enumerate() {
-                // A String takes everything.
+                // Writing to a String cannot fail.
                 let _ = write!(out, "{}{}:", if at > 0 { "," } else { "" }, string(name.into()));
                 write_json(value, out);
             }

@@ -1,4 +1,4 @@
-//! What PostgreSQL's catalog says of a table, and whether its log can describe every change of it.
+//! Reads table definitions from PostgreSQL's catalog, and checks that the WAL records every change.
 //!
 //! The queries read catalogs only, so they wait for no lock on a user's table.
 
@@ -123,7 +123,7 @@ fn columns(attributes: &TextRows, has_stored: bool) -> (Vec<SourceColumn>, Vec<S
 #[async_trait]
 impl Catalog for Source {
     async fn describe(&mut self, table: &TableName, is_attached: bool) -> Result<Result<Definition>> {
-        // Renaming a table renames its row type. While it had another name, its changes were not taken for ours.
+        // Renaming a table renames its row type. Changes made under another name were not applied.
         let sql = format!(
             "SELECT c.oid, c.relkind, c.relreplident, t.xmin FROM pg_class c LEFT JOIN pg_type t ON t.oid = c.reltype WHERE c.oid = {}",
             oid_of(table)
@@ -165,7 +165,7 @@ impl Catalog for Source {
         }))
     }
 
-    /// Their changes from before the table was published are neither in the log nor in a snapshot that is taken while they run.
+    /// Changes that these transactions made before the table was published are neither in the log nor in a concurrent snapshot.
     async fn writers(&mut self, table: &Definition) -> Result<Vec<String>> {
         let sql = format!(
             "{} SELECT DISTINCT coalesce('process ' || pid, 'prepared') || ', ' || virtualtransaction FROM pg_locks JOIN tree ON relation = tree.oid

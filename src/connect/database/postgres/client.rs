@@ -11,17 +11,17 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::net::TcpStream;
 
-/// How we appear in `pg_stat_activity`.
+/// The `application_name` in `pg_stat_activity`.
 pub(super) const APPLICATION: &str = "eddyline";
 const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
 const PROTOCOL_3: [u8; 4] = [0, 3, 0, 0];
 const READ_BYTES: usize = 256 << 10;
 /// A row has at most 1 GiB, and its text may be twice as long.
 const MAX_MESSAGE_BYTES: usize = 1 << 31;
-/// Before the login is over, the other side may be any server.
+/// A lower limit during login, when the peer may not be PostgreSQL at all.
 const MAX_LOGIN_MESSAGE_BYTES: usize = 1 << 16;
 
-/// They fix the text of values, whatever the server's or the role's defaults are.
+/// Settings that pin the text format of values, overriding server and role defaults.
 const SETTINGS: [(&str, &str); 9] = [
     ("application_name", APPLICATION),
     ("client_encoding", "UTF8"),
@@ -33,7 +33,7 @@ const SETTINGS: [(&str, &str); 9] = [
     ("bytea_output", "hex"),
     ("statement_timeout", "0"),
 ];
-/// So many of them a connection pooler passes on at startup. The others are set afterwards.
+/// How many of those settings a connection pooler accepts at startup. The rest are set afterwards.
 const STARTUP_SETTINGS: usize = 5;
 
 trait Stream: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
@@ -46,14 +46,14 @@ pub(super) struct Messages {
     /// Where the next message starts.
     at: usize,
     max_bytes: usize,
-    /// `None`: the server may take as long as it likes.
+    /// `None` waits indefinitely.
     pub timeout: Option<Duration>,
 }
 
 /// The sending half.
 pub(super) struct Requests(WriteHalf<Box<dyn Stream>>);
 
-/// See the module's documentation.
+/// An authenticated PostgreSQL connection.
 pub(crate) struct Client {
     pub(super) messages: Messages,
     pub(super) requests: Requests,
@@ -65,7 +65,7 @@ fn lost(reason: impl std::fmt::Display) -> Error {
     connection_failed(format!("the connection to PostgreSQL was lost: {reason}"))
 }
 
-/// The error for bytes that break the protocol.
+/// The error for a protocol violation.
 pub(super) fn malformed(what: &str) -> Error {
     Error::user(SqlState::PROTOCOL_VIOLATION, format!("the server sent {what}"))
         .with_hint("Check that the address is that of a PostgreSQL server.")
@@ -78,7 +78,7 @@ pub(super) fn take<const N: usize>(body: &mut &[u8]) -> Result<[u8; N]> {
     Ok(*first)
 }
 
-/// Takes a text that ends with a zero byte.
+/// Consumes a NUL-terminated string.
 pub(super) fn take_text(body: &mut &[u8]) -> Result<String> {
     let end = memchr::memchr(0, body).ok_or_else(|| malformed("a text without an end"))?;
     let text = String::from_utf8_lossy(&body[..end]).into_owned();
@@ -222,7 +222,7 @@ impl Client {
         }
     }
 
-    /// Sends statements. Their rows are to be taken with [`Client::next_row`].
+    /// Sends statements. Read their rows with [`Client::next_row`].
     pub(super) async fn start(&mut self, sql: &str) -> Result<()> {
         self.requests.send(Some(b'Q'), &[sql.as_bytes(), b"\0"], self.messages.timeout.unwrap_or(CONNECT_TIMEOUT)).await
     }
@@ -239,7 +239,7 @@ impl Client {
                 Ok((b'E', body)) => failure = Some(server_error(body)),
                 Ok((b'Z', _)) => return failure.map_or(Ok(false), Err),
                 Ok(_) => {}
-                // A fatal error is the reason for what follows it.
+                // An earlier fatal error explains this one.
                 Err(error) => return Err(failure.unwrap_or(error)),
             }
         }

@@ -26,7 +26,7 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 
 const BEGIN: &str = "ROLLBACK; BEGIN ISOLATION LEVEL REPEATABLE READ, READ ONLY";
-/// Row security must fail a snapshot, not filter it. Nothing waits long for a lock: the log stands still meanwhile.
+/// Row security must fail a snapshot, not filter it. Lock waits are short because they stall the log.
 const SESSION: &str = "SET row_security = off; SET lock_timeout = '2s'; SET idle_in_transaction_session_timeout = 0; \
                        SET synchronous_commit = local; SET jit = off; SELECT pg_is_in_recovery()";
 
@@ -65,7 +65,7 @@ impl Source {
         if std::mem::replace(&mut self.is_in_snapshot, true) { BEGIN } else { BEGIN.trim_start_matches("ROLLBACK;") }
     }
 
-    /// The end of the WAL, and how far it can be sent.
+    /// The functions that return the end of the WAL and the position up to which it can be streamed.
     fn wal_functions(&self) -> [&'static str; 2] {
         if self.is_standby { ["pg_last_wal_replay_lsn()"; 2] } else { ["pg_current_wal_insert_lsn()", "pg_current_wal_flush_lsn()"] }
     }

@@ -1,4 +1,4 @@
-//! The messages of the `pgoutput` plugin, protocol version 1: from them to whole transactions.
+//! Decodes `pgoutput` messages (protocol version 1) into transactions.
 
 use super::client::{malformed, take, take_text};
 use super::position::{Commit, Lsn};
@@ -51,7 +51,7 @@ fn write(out: &mut Vec<u8>, kind: u8, values: &[Value<'_>]) {
 }
 
 impl Decoder {
-    /// Adds a message to the rows of its transaction. Returns the commit, if it is that.
+    /// Adds a message to its transaction's rows. Returns the commit for a Commit message.
     pub fn decode(&mut self, mut body: &[u8], rows: &mut Spool) -> Result<Option<Commit>> {
         let body = &mut body;
         match take(body)? {

@@ -1,4 +1,4 @@
-//! Positions in PostgreSQL's write-ahead log, and where a snapshot stands in it.
+//! WAL positions and snapshot visibility for PostgreSQL.
 
 use crate::database::capture::contract::{Cut, LogPosition, Visibility};
 use eddyline_types::{Error, Result};
@@ -33,7 +33,7 @@ impl FromStr for Lsn {
 pub(crate) struct WalPosition {
     pub lsn: Lsn,
     pub timeline: u32,
-    /// The identifier of the cluster whose log it is.
+    /// The cluster's system identifier.
     pub system: u64,
 }
 
@@ -82,7 +82,7 @@ impl LogPosition for WalPosition {
     }
 }
 
-/// A snapshot by its transaction IDs. An LSN cannot stand for one: a commit is in the log before it is visible.
+/// A snapshot identified by transaction IDs. An LSN is not enough: a commit is logged before it becomes visible.
 pub(crate) struct XidSnapshot {
     xmax: u32,
     running: Vec<u32>,
@@ -93,7 +93,7 @@ impl XidSnapshot {
     /// From the text of `pg_current_snapshot()`, and an LSN that was read after it.
     pub fn new(text: &str, end: Lsn) -> Result<Self> {
         let [_, xmax, running] = text.split(':').collect::<Vec<_>>()[..] else { return Err(unreadable(text)) };
-        // The log has only the low half.
+        // The log has only the low 32 bits.
         let xid = |xid: &str| xid.parse::<u64>().map(|xid| xid as u32).map_err(|_| unreadable(text));
         Ok(XidSnapshot { xmax: xid(xmax)?, running: running.split_terminator(',').map(xid).collect::<Result<_>>()?, end })
     }

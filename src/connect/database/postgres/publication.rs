@@ -1,4 +1,4 @@
-//! The server's settings and the publication: checked, created and removed.
+//! Checks the server's settings, and manages the publication.
 
 use super::catalog::oid_of;
 use super::client::{APPLICATION, Client};
@@ -9,10 +9,10 @@ use crate::database::{TableName, field, first};
 use async_trait::async_trait;
 use eddyline_types::{Error, Result, SqlState};
 
-/// The first with `publish_via_partition_root` and `pg_current_snapshot`.
+/// The first version with `publish_via_partition_root` and `pg_current_snapshot`.
 const OLDEST_VERSION: u32 = 13;
 
-/// What the publication does with a table.
+/// How the publication publishes a table.
 #[derive(Default)]
 pub(super) struct Membership {
     exists: bool,
@@ -93,7 +93,7 @@ impl Source {
         })
     }
 
-    /// The comment by which a source knows the publication that it has created.
+    /// The comment that marks a publication as created by this source.
     fn mark(&self) -> String {
         format!("Created by Eddyline for replication slot {}", self.options.slot)
     }
@@ -107,7 +107,7 @@ impl Source {
         Ok(self.client.query(&sql).await?.first().map(|row| field(row, 0) == self.mark()))
     }
 
-    /// It starts empty: FOR ALL TABLES would make writes fail in tables without a replica identity.
+    /// The publication starts empty: FOR ALL TABLES would make writes fail in tables without a replica identity.
     async fn create_publication(&mut self) -> Result<()> {
         if self.owns_publication().await?.is_some() {
             return Ok(());
@@ -138,7 +138,7 @@ impl Source {
         Ok(())
     }
 
-    /// Takes a table out of the publication, if the source has created that.
+    /// Removes a table from the publication, if this source created the publication.
     pub async fn detach(&mut self, table: &TableName) -> Result<()> {
         if self.owns_publication().await? == Some(true) && self.membership(table).await?.is_member {
             self.client
@@ -170,7 +170,7 @@ impl Source {
     }
 }
 
-/// Says what to do about a missing privilege.
+/// Adds a hint to a missing-privilege error.
 fn with_remedy(error: Error, remedy: &str) -> Error {
     if error.sqlstate() == SqlState::INSUFFICIENT_PRIVILEGE { error.with_hint(remedy) } else { error }
 }

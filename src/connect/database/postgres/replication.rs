@@ -41,7 +41,7 @@ impl Source {
         }))
     }
 
-    /// Waits a little for a reader that is leaving.
+    /// Drops the slot, waiting briefly for its reader to disconnect.
     pub(super) async fn drop_slot(&mut self) -> Result<()> {
         let slot = literal(&self.options.slot);
         let sql = format!(
@@ -56,7 +56,7 @@ impl Source {
         self.client.query(&sql).await.map(drop)
     }
 
-    /// Fails unless the server has all changes behind a position, and has had all before it.
+    /// Fails unless the server retains all changes after a position and shares our history before it.
     async fn check_continues(&mut self, replication: &mut Client, ours: &WalPosition, server: &WalPosition) -> Result<()> {
         if ours.system != server.system {
             return Err(gap("the server is another PostgreSQL cluster than before"));
@@ -160,7 +160,7 @@ async fn start_copy(replication: &mut Client, command: &str) -> Result<()> {
     }
 }
 
-/// From the receiving side to the sending one.
+/// State that the receiving task passes to the status task.
 struct Feedback {
     received: AtomicU64,
     is_asked: Notify,
@@ -176,12 +176,12 @@ async fn receive(mut messages: Messages, sender: &LogSender<Commit>, feedback: &
                 if keepalive.last() == Some(&1) {
                     feedback.is_asked.notify_one();
                 }
-                // Everything that committed before it was sent: so the slot advances while our tables are quiet.
+                // All earlier commits have been sent, so the slot can advance while our tables are idle.
                 (decoder.xid.is_none() && end.0 > feedback.received.load(Ordering::Relaxed)).then_some(Commit { xid: None, end })
             }
             (b'E', body) => {
                 let error = server_error(body);
-                // A missing publication or WAL segment fails again at the same place, for good.
+                // A missing publication or WAL segment fails every retry at the same position.
                 return Err(if [SqlState::UNDEFINED_OBJECT, GAP].contains(&error.sqlstate()) { gap(error.message()) } else { error });
             }
             (b'c' | b'C', _) => {
@@ -197,7 +197,7 @@ async fn receive(mut messages: Messages, sender: &LogSender<Commit>, feedback: &
     }
 }
 
-/// Runs on a timer, so the server hears from us also while a transaction is long or the engine is behind.
+/// Runs on a timer, so status updates continue during long transactions and backpressure.
 async fn send_status(
     mut requests: Requests,
     durable: watch::Receiver<Option<WalPosition>>,

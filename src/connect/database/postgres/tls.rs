@@ -64,7 +64,7 @@ impl ServerCertVerifier for Verifier {
 }
 
 impl Verifier {
-    /// A signature by a certificate that nobody checks proves nothing, and such certificates are often of a version that rustls cannot parse.
+    /// A signature from an unverified certificate proves nothing, and such certificates often have a version that rustls cannot parse.
     fn signed(
         &self,
         check: impl FnOnce() -> Result<HandshakeSignatureValid, rustls::Error>,

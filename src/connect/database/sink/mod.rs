@@ -1,7 +1,7 @@
 //! Sinks into PostgreSQL and MySQL.
 //!
-//! The changes of whole checkpoints go into one transaction, together with the sink's position in a progress table. The position's row is locked
-//! first, so a writer that was replaced cannot commit beside its successor, and the outcome of a lost commit is read back before anything is sent.
+//! Whole checkpoints are written in one transaction, together with the sink's position in a progress table. Locking that row first
+//! fences replaced writers. After a commit with an unknown outcome, the position is read back before anything is sent.
 
 mod options;
 mod statements;
@@ -17,7 +17,7 @@ use eddyline_types::{Error, Result, SqlState};
 use options::TargetOptions;
 use statements::Statements;
 
-/// Changes under one savepoint. A rejected row is searched among them.
+/// Changes per savepoint, which bounds the search for a rejected row.
 const BATCH_ROWS: usize = 1 << 15;
 
 enum Connection {
@@ -31,7 +31,7 @@ pub(crate) struct DatabaseWriter {
     statements: Statements,
     /// Names the sink in the progress table.
     name: String,
-    /// What the progress table says.
+    /// The position in the progress table.
     position: i64,
     is_in_transaction: bool,
 }
@@ -45,7 +45,7 @@ pub(crate) async fn reach(spec: ConnectorSpec) -> Result<()> {
     DatabaseWriter::connect(&spec, String::new()).await.map(drop)
 }
 
-/// Whether an error is the fault of a row, so that sending it again cannot help.
+/// Whether an error is caused by a row's data, so that a retry cannot help.
 fn rejects_row(error: &Error) -> bool {
     // Data exceptions, constraints, WITH CHECK OPTION, exceptions of triggers, and an index entry that is too large.
     ["22", "23", "44", "45", "P0", "54000"].iter().any(|class| error.sqlstate().0.starts_with(class))
@@ -104,7 +104,7 @@ impl DatabaseWriter {
         let exists = self.statements.kind_of(&self.statements.options.progress);
         if self.query(&exists).await?.is_empty() {
             let created = self.query(&self.statements.create_progress()).await;
-            // Another sink may have been faster.
+            // Another sink may have created it concurrently.
             if created.is_err() && self.query(&exists).await?.is_empty() {
                 let remedy = "Grant CREATE in the schema, or create the table as the manual shows; progress.table names another one.";
                 return created.map(drop).map_err(|error| error.context("the progress table cannot be created").with_hint(remedy));

@@ -20,9 +20,9 @@ pub(super) struct TargetOptions {
     pub creates_table: bool,
 }
 
-/// The options of a `jdbc` sink, spelled as those of the other two.
+/// Translates the options of a `jdbc` sink to those of `postgres` or `mysql`.
 fn from_jdbc(given: &BTreeMap<String, String>) -> Result<(Dialect, BTreeMap<String, String>)> {
-    // It may hold a password, so it is not repeated.
+    // The URL may contain a password, so the error omits it.
     let wrong = || invalid(URL, "...", "'jdbc:postgresql://host:port/database' or 'jdbc:mysql://host:port/database'");
     let text = Options::new(given).required(URL, "the JDBC URL of the target")?;
     let url = text.strip_prefix("jdbc:").and_then(|url| reqwest::Url::parse(url).ok()).ok_or_else(wrong)?;

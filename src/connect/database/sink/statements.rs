@@ -18,7 +18,7 @@ use std::collections::{BTreeSet, HashSet};
 /// A statement ends with the row that makes it this long. MySQL's smallest default for `max_allowed_packet` is 4 MiB.
 const STATEMENT_BYTES: usize = 512 << 10;
 
-/// See the module's documentation.
+/// Builds the statements for one target table.
 pub(super) struct Statements {
     pub options: TargetOptions,
     columns: Vec<ColumnDef>,
@@ -46,7 +46,7 @@ fn column_type(dialect: Dialect, data_type: &DataType, is_key: bool) -> String {
     format!("{text} CHARACTER SET utf8mb4 COLLATE utf8mb4_0900_bin")
 }
 
-/// `head row, row, .. tail`, as often as the rows need.
+/// As many `head row, row, .. tail` statements as the rows need.
 fn batched(head: &str, rows: Vec<String>, tail: &str) -> Vec<String> {
     let mut statements: Vec<String> = Vec::new();
     for row in rows {
@@ -87,7 +87,7 @@ impl Statements {
         Self::list(self.options.key.iter().copied(), item)
     }
 
-    /// The server gives up before we do, so that its locks go too. It also ends the transaction of a writer that has vanished.
+    /// Session timeouts: the server times out before the client, which releases its locks, and aborts a lost writer's transaction.
     pub fn session(&self) -> String {
         let millis = self.options.login.timeout.as_millis().min(i32::MAX as u128);
         match self.options.dialect {
@@ -146,7 +146,7 @@ impl Statements {
         )
     }
 
-    /// MySQL updates the row that any unique key finds, so the sink's must be the only one that a row can meet.
+    /// MySQL upserts on any unique key, so the sink's key must be the only one that can conflict.
     pub fn check_mysql_table(&self, engine: &str, unique_keys: &[(&str, &str)]) -> Result<()> {
         let table = &self.options.table;
         if engine != "InnoDB" {
@@ -193,7 +193,7 @@ impl Statements {
         format!("UPDATE {} SET changes = {end} WHERE sink = {}", self.progress(), self.options.dialect.literal(sink))
     }
 
-    /// What stands before and behind the rows of an INSERT.
+    /// The SQL before and after the rows of an INSERT.
     fn insert(&self) -> (String, String) {
         let all = 0..self.columns.len();
         let values: Vec<usize> = all.clone().filter(|at| !self.options.key.contains(at)).collect();
@@ -215,7 +215,7 @@ impl Statements {
         (format!("INSERT INTO {} ({}){overriding} VALUES ", self.target(), Self::list(all, |at| self.name(at))), tail)
     }
 
-    /// What stands before the keys of a DELETE.
+    /// The SQL before the keys of a DELETE.
     fn delete(&self) -> String {
         // In PostgreSQL a first row of NULLs gives the constants the types of the target's columns.
         let types = if self.is_postgres() {
@@ -237,7 +237,7 @@ impl Statements {
         }
     }
 
-    /// The deletes, then the inserts. Of several changes of one key only the last is sent.
+    /// The deletes, then the inserts. Only the last change of each key is sent.
     pub fn changes(&self, changes: &Changes) -> Result<Vec<String>> {
         let texts: Vec<TextColumn> = changes.rows.columns().iter().map(|column| TextColumn::new(column.as_ref())).collect();
         let value = |at: usize, row: usize| match changes.rows.column(at) {
