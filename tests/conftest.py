@@ -1,6 +1,7 @@
 """The fixtures of all Python tests. `run.py` runs the tests, and `selection.py` applies their markers."""
 
 import pytest
+
 from harness import Broker, Cluster, Model, MySql, Postgres, Redis, Registry, Server, server_scope, start_pgvector, unique_name, until
 
 

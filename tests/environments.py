@@ -15,6 +15,7 @@ TARGET = Path(os.environ.get("CARGO_TARGET_DIR") or ROOT / "target").resolve()
 CACHE = TARGET / "tmp"
 REQUIREMENTS = TESTS / "requirements"
 ATTEMPTS = 3
+IS_CI = os.environ.get("CI", "") not in ("", "0", "false")
 
 Command = Sequence[str | Path]
 

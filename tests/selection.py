@@ -3,6 +3,7 @@
 import collections
 
 import pytest
+
 from environments import ROOT, TESTS
 
 # Feast's pins conflict with those of the other tests, so only the phase `models` can import this file.

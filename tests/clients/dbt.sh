@@ -1,9 +1,8 @@
 #!/bin/sh
-# dbt-postgres: tables, views, materialized views, incremental models, comments and tests, each model twice: tests/clients/dbt.sh [host] [port]. Nightly work, as run.sh.
+# dbt-postgres: tables, views, materialized views, incremental models, comments and tests, each model twice. test_dbt.py runs it.
 set -eu
-host=${1:-127.0.0.1} port=${2:-4566}
-venv=${DBT_VENV:-$(mktemp -d)/venv}
-[ -x "$venv/bin/dbt" ] || { python3 -m venv "$venv"; "$venv/bin/pip" install -q 'dbt-core<1.11' 'dbt-postgres<1.11'; }
+host=$1 port=$2
+venv=$DBT_VENV
 project=$(mktemp -d)
 mkdir "$project/models"
 cd "$project"

@@ -1,13 +1,11 @@
 #!/bin/sh
-# dbt-risingwave: its materializations, indexes, zero-downtime rebuilds, tests and docs: tests/clients/dbt_risingwave.sh [host] [port]. Nightly work, as run.sh.
+# dbt-risingwave: its materializations, indexes, zero-downtime rebuilds, tests and docs. test_dbt.py runs it.
 set -eu
-host=${1:-127.0.0.1} port=${2:-4566}
-venv=${DBT_RISINGWAVE_VENV:-$(mktemp -d)/venv}
-[ -x "$venv/bin/dbt" ] || { python3 -m venv "$venv"; "$venv/bin/pip" install -q 'dbt-core<1.12' 'dbt-risingwave<1.12'; }
+host=$1 port=$2
+venv=$DBT_VENV
 project=$(mktemp -d)
 mkdir "$project/models" "$project/tests" "$project/seeds"
 cd "$project"
-export DBT_SEND_ANONYMOUS_USAGE_STATS=false
 printf 'name: c_rw\nversion: "1.0"\nconfig-version: 2\nprofile: c_rw\n' >dbt_project.yml
 cat >profiles.yml <<EOF
 c_rw:

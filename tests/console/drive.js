@@ -1,4 +1,4 @@
-// Drives the console as a person would: `run.sh` starts a server for it.
+// Drives the console as a person would: `test_console.py` starts a server for it.
 const { chromium } = require('playwright-core');
 const assert = require('node:assert');
 const fs = require('node:fs');

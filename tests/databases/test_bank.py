@@ -10,9 +10,11 @@ import time
 import psycopg
 import pymysql
 import pytest
-from harness import MySql, Postgres
+
 from databases.test_capture import numbers
-from harness import IS_CLUSTER
+from harness import IS_CLUSTER, MySql, Postgres
+
+pytestmark = [pytest.mark.cluster_nightly, pytest.mark.long]
 
 # A cluster shows a new state with each checkpoint, not with each barrier, so it needs longer for as many states.
 SECONDS, SCALE = float(os.environ.get("BANK_SECONDS", "45" if IS_CLUSTER else "15")), int(os.environ.get("BANK_SCALE", "1"))

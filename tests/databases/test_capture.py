@@ -6,7 +6,10 @@ import time
 
 import psycopg
 import pytest
+
 from harness import Server
+
+pytestmark = [pytest.mark.cluster_nightly, pytest.mark.long]
 
 DIGITS = "(SELECT 0 d UNION ALL SELECT 1 UNION ALL SELECT 2 UNION ALL SELECT 3 UNION ALL SELECT 4 UNION ALL SELECT 5 UNION ALL SELECT 6 UNION ALL SELECT 7 UNION ALL SELECT 8 UNION ALL SELECT 9)"
 

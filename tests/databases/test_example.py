@@ -1,19 +1,15 @@
 """`examples/cdc`, and the statements of `docs/databases.md`."""
 
-import re
 import subprocess
-from pathlib import Path
 
-from harness import Postgres
-from harness import until
+import pytest
 
-ROOT = Path(__file__).parents[2]
+from harness import ROOT, Postgres, sql_blocks, until
+
+pytestmark = pytest.mark.cluster_nightly
+
 TOTALS = """SELECT country, count(DISTINCT o.id), sum(quantity * price) FROM customers c JOIN orders o ON customer_id = c.id
     JOIN order_lines ON order_id = o.id WHERE status <> 'cancelled' GROUP BY 1 ORDER BY 1"""
-
-
-def sql_blocks(page):
-    return re.findall(r"```sql\n(.*?)```", (ROOT / page).read_text(), re.DOTALL)
 
 
 def shop_and_reporting():

@@ -1,7 +1,10 @@
 """Change data capture from MySQL: its types, and the ways in which its log can fail us."""
 
 import pytest
+
 from harness import MySql
+
+pytestmark = pytest.mark.cluster_nightly
 
 # Type, a value as MySQL's manual writes it, and what we show.
 VALUES = [

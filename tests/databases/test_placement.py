@@ -1,8 +1,12 @@
-"""A captured table need not run on its source's node. These tests show that only with `TESTED_CLUSTER=1`."""
+"""A captured table need not run on its source's node. These tests show that only on a cluster."""
 
 import itertools
 
+import pytest
+
 from harness import IS_CLUSTER
+
+pytestmark = pytest.mark.cluster_sample
 
 TABLES = ("a", "b", "c", "d")
 NODES = "SELECT DISTINCT name, node FROM eddy_catalog.shards s JOIN eddy_catalog.jobs j ON j.id = s.job WHERE operators ~ '^(Source|Capture)'"

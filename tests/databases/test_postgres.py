@@ -8,8 +8,10 @@ import time
 from pathlib import Path
 
 import pytest
-from harness import POSTGRES_USER, Postgres
-from harness import until
+
+from harness import POSTGRES_USER, Postgres, until
+
+pytestmark = [pytest.mark.cluster_nightly, pytest.mark.long]
 
 # Types and values from chapter 8 of PostgreSQL's manual.
 TYPES = {

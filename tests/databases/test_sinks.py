@@ -5,8 +5,10 @@ import statistics
 import time
 
 import pytest
-from harness import MySql, Postgres
-from harness import until
+
+from harness import MySql, Postgres, until
+
+pytestmark = [pytest.mark.cluster_nightly, pytest.mark.long]
 
 UPSERT = {"type": "upsert", "primary_key": "id", "create_table_if_not_exists": "true"}
 SINKS = "SELECT status, coalesce(last_error, '') FROM eddy_catalog.sinks"

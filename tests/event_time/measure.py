@@ -1,4 +1,4 @@
-"""Measurements for `docs/benchmarks.md`. From `tests`: TESTED_PROGRAM=... python -m event_time.measure windows | expiry | subquery."""
+"""Measurements for `docs/benchmarks.md`. Usage: tests/run.py --binary PATH --module event_time.measure windows | expiry | subquery."""
 
 import os
 import sys
@@ -6,12 +6,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from harness import Server
-
-
-def cpu_seconds(server):
-    fields = Path(f"/proc/{server.process.pid}/stat").read_text().rsplit(")", 1)[1].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+from harness import Server, cpu_seconds, server_scope
 
 
 def resident_mib(server):
@@ -82,9 +77,6 @@ def subquery(server):
 
 
 if __name__ == "__main__":
-    with tempfile.TemporaryDirectory() as folder:
+    with tempfile.TemporaryDirectory() as folder, server_scope():
         started = Server(folder, EDDYLINE_MEMORY_LIMIT="1GiB")
-        try:
-            {"windows": windows, "expiry": expiry, "subquery": subquery}[sys.argv[1]](started)
-        finally:
-            started.kill()
+        {"windows": windows, "expiry": expiry, "subquery": subquery}[sys.argv[1]](started)

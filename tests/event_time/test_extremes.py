@@ -1,7 +1,10 @@
 """Infinite times, and the first and last values of each type, in every operator that acts on time."""
 
 import pytest
+
 from event_time.test_watermarks import COLUMNS, COUNTS, closed, insert, watermark
+
+pytestmark = pytest.mark.cluster_nightly
 
 TIMESTAMPS = ["-infinity", "4713-11-24 BC", "0001-01-01", "1969-12-31 23:59:59.999999", "262142-12-31 23:59:59", "294246-12-31", "infinity"]
 VALUES = {

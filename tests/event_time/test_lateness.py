@@ -1,12 +1,12 @@
 """Rows that are on time stay on time: beside idle inputs, through sinks into tables, and with times that the engine stamps."""
 
-import os
 import shutil
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import psycopg
 import pytest
+
 from event_time.test_watermarks import (
     COLUMNS,
     COUNTS,
@@ -18,7 +18,9 @@ from event_time.test_watermarks import (
     insert,
     watermark,
 )
-from harness import Server
+from harness import IS_CLUSTER, Server
+
+pytestmark = pytest.mark.cluster_nightly
 
 HOUR, DAY = 3600, 86400
 
@@ -213,7 +215,7 @@ def test_a_failing_clock_expression_passes_no_row(server, op):
     server.expect(server.errors("v", "kind, sqlstate"), [("evaluate", "22003")] * (2 if op == "=" else 1))
 
 
-@pytest.mark.skipif(bool(os.environ.get("TESTED_CLUSTER")), reason="the stored directory is that of a standalone server")
+@pytest.mark.skipif(IS_CLUSTER, reason="the stored directory is that of a standalone server")
 def test_relations_that_release_cabf067_stored(tmp_path):
     """`stored/setup.sql` says how the directory was made."""
     shutil.copytree(Path(__file__).parent / "stored" / "cabf067", tmp_path / "server")

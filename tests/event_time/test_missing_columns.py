@@ -6,6 +6,8 @@ import json
 import fastavro
 import pytest
 
+pytestmark = pytest.mark.cluster_nightly
+
 COLUMNS = "id INT, user_id INT, note TEXT"
 WARNING = 'no field matches column "user_id"'
 HINT = 'Perhaps you meant the field "userId".'

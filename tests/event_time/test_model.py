@@ -13,8 +13,11 @@ from collections import Counter
 
 import psycopg
 import pytest
+
 from event_time.constructs import Constructs
 from harness import Server, until
+
+pytestmark = [pytest.mark.cluster_sample, pytest.mark.long]
 
 SEEDS = range(*map(int, os.environ.get("TIME_SEEDS", "0:3").split(":")))
 VIEWS = int(os.environ.get("TIME_VIEWS", "60"))

@@ -5,7 +5,10 @@ import time
 from zoneinfo import ZoneInfo
 
 import pytest
+
 from harness import until
+
+pytestmark = pytest.mark.cluster_nightly
 
 WINDOWS = "TUMBLE(taps, ts, INTERVAL '10 seconds')"
 BOUNDED = {

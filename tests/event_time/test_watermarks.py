@@ -5,7 +5,10 @@ import json
 import time
 
 import pytest
+
 from harness import until
+
+pytestmark = pytest.mark.cluster_nightly
 
 COLUMNS = "n INT, ts TIMESTAMP, WATERMARK FOR ts AS ts"
 COUNTS = "SELECT extract(epoch FROM window_end)::int AS e, count(*) FROM TUMBLE({}, ts, INTERVAL '10 seconds') GROUP BY window_end EMIT ON WINDOW CLOSE"

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import psycopg
 import pymysql
+
 from harness.processes import at_scope_exit, free_port, is_running, spawn
 from harness.programs import program_folder
 from harness.sql import connect, texts

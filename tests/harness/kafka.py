@@ -8,6 +8,7 @@ from pathlib import Path
 
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
+
 from harness.processes import at_scope_exit, free_port, spawn
 from harness.sql import unique_name
 from harness.waiting import TIMEOUT

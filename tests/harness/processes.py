@@ -11,7 +11,8 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 # Below the ephemeral range: an outgoing connection could otherwise take the port of a server that is down.
-PORTS = range(12_000, 30_000)
+# The Rust tests have the ports below these.
+PORTS = range(18_000, 30_000)
 MAX_RESERVATIONS = 128
 RESERVATIONS = collections.deque()
 # Linux signals a child when the thread that started it ends, so one long-lived thread starts them all.

@@ -6,12 +6,13 @@ import tempfile
 from pathlib import Path
 
 import pytest
-from environments import InstallError, install, python_environment
+
+from environments import IS_CI, InstallError, install, python_environment
 
 
 def unavailable(reason):
     """Skips the test, or fails it in CI."""
-    (pytest.skip if os.environ.get("CI", "") in ("", "0", "false") else pytest.fail)(reason)
+    (pytest.fail if IS_CI else pytest.skip)(reason)
 
 
 def require(program):

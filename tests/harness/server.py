@@ -9,6 +9,7 @@ from pathlib import Path
 import psycopg
 import pytest
 import requests
+
 from harness.cluster import NodeGroup
 from harness.nodes import addresses_when_ready, launch
 from harness.processes import at_scope_exit, free_port

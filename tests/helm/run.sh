@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Validates the chart against a private API server, then runs its pods as local processes: run.sh target/release/eddyline
-# Needs psql, openssl, and these from conda-forge: kubernetes-helm kubernetes-server kubernetes-client etcd.
+# Validates the chart against a private API server, then runs its pods as local processes.
+# test_chart.py passes the binary, the ports and the programs.
 set -euo pipefail
 here=$(realpath "$(dirname "$0")")
 binary=$(realpath "$1")
@@ -12,13 +12,13 @@ cd "$work"
 token=$(openssl rand -hex 16)
 echo "$token,admin,admin,system:masters" > tokens.csv
 openssl genrsa -out accounts.key 2048
-etcd --data-dir etcd --listen-client-urls http://127.0.0.1:23790 --advertise-client-urls http://127.0.0.1:23790 \
-    --listen-peer-urls http://127.0.0.1:23800 &> etcd.log &
-kube-apiserver --etcd-servers http://127.0.0.1:23790 --cert-dir certs --bind-address 127.0.0.1 --secure-port 26443 \
+etcd --data-dir etcd --listen-client-urls "http://127.0.0.1:$ETCD_PORT" --advertise-client-urls "http://127.0.0.1:$ETCD_PORT" \
+    --listen-peer-urls "http://127.0.0.1:$PEER_PORT" &> etcd.log &
+kube-apiserver --etcd-servers "http://127.0.0.1:$ETCD_PORT" --cert-dir certs --bind-address 127.0.0.1 --secure-port "$API_PORT" \
     --advertise-address 127.0.0.1 --endpoint-reconciler-type none --token-auth-file tokens.csv --service-account-issuer test \
     --service-account-key-file accounts.key --service-account-signing-key-file accounts.key &> apiserver.log &
 export KUBECONFIG=$work/kubeconfig
-kubectl config set-cluster test --server https://127.0.0.1:26443 --certificate-authority "$work/certs/apiserver.crt"
+kubectl config set-cluster test --server "https://127.0.0.1:$API_PORT" --certificate-authority "$work/certs/apiserver.crt"
 kubectl config set-credentials test --token "$token"
 kubectl config set-context test --cluster test --user test --namespace streams
 kubectl config use-context test

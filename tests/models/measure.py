@@ -1,4 +1,4 @@
-"""HNSW beside pgvector, for `docs/benchmarks.md`. From `tests`: TESTED_PROGRAM=... python -m models.measure clustered [rows] | texts FOLDER [rows]."""
+"""HNSW beside pgvector, for `docs/benchmarks.md`. Usage: tests/run.py --binary PATH --module models.measure clustered [rows] | texts [FOLDER [rows]]."""
 
 import os
 import re
@@ -10,8 +10,8 @@ import time
 from pathlib import Path
 
 import numpy as np
-from harness import Server
-from harness import start_pgvector
+
+from harness import Server, server_scope, start_pgvector
 
 QUERIES = 500
 
@@ -26,8 +26,8 @@ def clustered(rows="500000"):
     return vectors, "<->", "vector_l2_ops"
 
 
-def texts(folder, rows="20000"):
-    """all-MiniLM-L6-v2 of distinct sentences in the comments and documentation below a folder."""
+def texts(folder=sys.prefix, rows="20000"):
+    """all-MiniLM-L6-v2 of distinct sentences in the comments and documentation below a folder: by default, of the installed packages."""
     sys.path.append(str(Path(__file__).parents[2] / "examples/retrieval"))
     from model_server import embed
 
@@ -81,29 +81,25 @@ def search(database, name, operator, queries, vectors):
 def main(kind, *arguments):
     vectors, operator, operator_class = {"clustered": clustered, "texts": texts}[kind](*arguments)
     queries, (first, second) = vectors[:QUERIES], np.split(vectors[QUERIES:], 2)
-    with tempfile.TemporaryDirectory() as folder:
+    with tempfile.TemporaryDirectory() as folder, server_scope():
         ours, theirs = Server(Path(folder) / "server"), start_pgvector(shared_buffers="2GB", maintenance_work_mem="2GB", max_wal_size="8GB")
         ours.connection.prepare_threshold = theirs.connection.prepare_threshold = 0
-        try:
-            for name, database in (("Eddyline", ours), ("pgvector", theirs)):
-                database.run(f"CREATE TABLE items (id int PRIMARY KEY, v vector({vectors.shape[1]}))")
-                for at in range(0, len(first), 50_000):
-                    load(database, "items", first[at : at + 50_000], at)
-                settle(database)
-                start, cpu = time.monotonic(), cpu_seconds(database.process)
-                database.run(f"CREATE INDEX near ON items USING hnsw (v {operator_class}) WITH (m = 16, ef_construction = 64)")
-                print(f"| {name} | built in {time.monotonic() - start:.1f} s | {cpu_seconds(database.process) - cpu:.1f} CPU-seconds |", flush=True)
-                search(database, name, operator, queries, first)
-            writer = ours.rows("SELECT sum(state_bytes) FROM eddy_catalog.operators WHERE operator LIKE 'VectorIndex%'")[0][0]
-            index = theirs.value("SELECT pg_relation_size('near')")
-            print(f"| MiB | writer's graph {int(writer) >> 20} | peak RSS {ours.resident_peak() >> 20} | pgvector's index {int(index) >> 20} |", flush=True)
-            start = time.monotonic()
-            for at in range(0, len(second), len(second) // 100):
-                load(ours, "items", second[at : at + len(second) // 100], at)
-            search(ours, f"Eddyline, every row replaced in {time.monotonic() - start:.0f} s", operator, queries, second)
-        finally:
-            ours.kill()
-            theirs.remove()
+        for name, database in (("Eddyline", ours), ("pgvector", theirs)):
+            database.run(f"CREATE TABLE items (id int PRIMARY KEY, v vector({vectors.shape[1]}))")
+            for at in range(0, len(first), 50_000):
+                load(database, "items", first[at : at + 50_000], at)
+            settle(database)
+            start, cpu = time.monotonic(), cpu_seconds(database.process)
+            database.run(f"CREATE INDEX near ON items USING hnsw (v {operator_class}) WITH (m = 16, ef_construction = 64)")
+            print(f"| {name} | built in {time.monotonic() - start:.1f} s | {cpu_seconds(database.process) - cpu:.1f} CPU-seconds |", flush=True)
+            search(database, name, operator, queries, first)
+        writer = ours.rows("SELECT sum(state_bytes) FROM eddy_catalog.operators WHERE operator LIKE 'VectorIndex%'")[0][0]
+        index = theirs.value("SELECT pg_relation_size('near')")
+        print(f"| MiB | writer's graph {int(writer) >> 20} | peak RSS {ours.resident_peak() >> 20} | pgvector's index {int(index) >> 20} |", flush=True)
+        start = time.monotonic()
+        for at in range(0, len(second), len(second) // 100):
+            load(ours, "items", second[at : at + len(second) // 100], at)
+        search(ours, f"Eddyline, every row replaced in {time.monotonic() - start:.0f} s", operator, queries, second)
 
 
 if __name__ == "__main__":

@@ -24,6 +24,8 @@ from pgvector import psycopg as pgvector_psycopg
 from pgvector.sqlalchemy import Vector, avg
 from sqlalchemy import orm
 
+pytestmark = [pytest.mark.nightly, pytest.mark.model_clients]
+
 sys.path.append(str(Path(__file__).parents[2] / "clients/python"))
 START = datetime(2024, 1, 1, tzinfo=UTC)
 

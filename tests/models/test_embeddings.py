@@ -7,10 +7,11 @@ import sys
 import time
 
 import psycopg
-from harness import Postgres
-from harness import ROOT, sql_blocks
-from harness import Model
-from harness import free_port, until
+import pytest
+
+from harness import ROOT, Model, Postgres, at_scope_exit, free_port, spawn, sql_blocks, until
+
+pytestmark = pytest.mark.cluster_nightly
 
 WAITING = "SELECT count(*) FROM embedded WHERE v IS NULL"
 REASON = "SELECT coalesce(reason, '') FROM eddy_catalog.jobs WHERE name = 'embedded'"
@@ -104,6 +105,7 @@ def test_wrong_calls_are_refused(server, model):
         assert message in server.refusal(statement)[1]
 
 
+@pytest.mark.model_clients
 def test_the_retrieval_example_finds_an_edit(server):
     """With REAL_MODEL set, the endpoint is the example's own."""
     library = Postgres()
@@ -112,7 +114,9 @@ def test_the_retrieval_example_finds_an_edit(server):
     library.run(tables)
     if "REAL_MODEL" in os.environ:
         command = [sys.executable, ROOT / "examples/retrieval/model_server.py", "0"]
-        url = cleaned(subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)).stdout.readline().strip()
+        endpoint = spawn(command, stdout=subprocess.PIPE, text=True)
+        at_scope_exit(endpoint.kill)
+        url = endpoint.stdout.readline().strip()
     else:
         url = Model(384).url
     variables = {"user": "root", "password": "unused", "host": "127.0.0.1", "port": library.port, "model_url": url, "ON_ERROR_STOP": 1}

@@ -5,7 +5,11 @@ import random
 import time
 
 import psycopg
+import pytest
+
 from harness import Postgres
+
+pytestmark = pytest.mark.cluster_nightly
 
 VIEWS = {
     "spent": "SELECT account, sum(amount) AS value FROM payments GROUP BY 1",

@@ -5,9 +5,10 @@ import random
 import psycopg
 import pytest
 import requests
-from harness import Server
-from harness import texts, until
-from harness import Cluster
+
+from harness import Cluster, Server, texts, until
+
+pytestmark = pytest.mark.cluster_nightly
 
 DRAW = random.Random(3)
 SEGMENTS = "SELECT sum(state_rows) FROM eddy_catalog.operators WHERE operator LIKE 'VectorIndex%'"
@@ -74,6 +75,7 @@ def test_an_index_never_changes_the_number_of_rows(items):
     assert items.refusal("SELECT id FROM items ORDER BY v <-> '[1]' LIMIT 1") == ("22000", "different vector dimensions 12 and 1")
 
 
+@pytest.mark.cluster_sample
 def test_changes_are_found_in_their_own_epoch_and_after_a_kill(items):
     def nearest(vector, connection=None):
         return (connection or items.connection).execute("SELECT id FROM items ORDER BY v <-> %s LIMIT 1", [vector]).fetchone()[0]

@@ -4,7 +4,11 @@ import json
 import random
 import time
 
+import pytest
+
 from harness import until
+
+pytestmark = pytest.mark.cluster_nightly
 
 FEATURES = "CREATE MATERIALIZED VIEW features AS SELECT account, kind, count(*) AS n, max(note) AS note, avg(v) AS taste FROM events GROUP BY 1, 2"
 
@@ -72,6 +76,7 @@ def test_wrong_redis_sinks_are_refused_and_lost_data_is_reported(server, redis):
     server.expect("SELECT coalesce(last_error, '') FROM eddy_catalog.sinks", lambda rows: "Redis has 0 changes of this sink" in rows[0][0])
 
 
+@pytest.mark.cluster_sample
 def test_vectors_are_captured_from_pgvector(server, pgvector):
     pgvector.run("CREATE TABLE items (id int PRIMARY KEY, likes int, v vector(1000))")
     insert = "INSERT INTO items SELECT {}, 0, array_agg(random())::vector FROM generate_series(1, 1000)"

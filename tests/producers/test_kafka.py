@@ -18,10 +18,11 @@ from confluent_kafka.schema_registry import (
 from confluent_kafka.schema_registry.avro import AvroSerializer
 from confluent_kafka.schema_registry.protobuf import ProtobufSerializer
 from confluent_kafka.serialization import MessageField, SerializationContext
+from standardwebhooks import Webhook
+
 from harness import until
 from producers.samples import compile_proto
-from standardwebhooks import Webhook
-from producers.test_matrix import SUBJECTS
+from producers.test_type_matrix import SUBJECTS
 
 
 def record(name, /, **fields):

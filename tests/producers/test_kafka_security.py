@@ -10,9 +10,10 @@ import socketserver
 import ssl
 import struct
 import subprocess
-import threading
 
 import pytest
+
+from harness import serve
 
 USER, PASSWORD = "ann", "open sesame"
 API_VERSIONS, SASL_HANDSHAKE, SASL_AUTHENTICATE = 18, 17, 36
@@ -92,9 +93,8 @@ def secured(broker, folder):
 
     proxy = socketserver.ThreadingTCPServer(("127.0.0.1", 0), Proxy)
     proxy.daemon_threads = True
-    threading.Thread(target=proxy.serve_forever, daemon=True).start()
-    yield proxy.server_address[1]
-    proxy.shutdown()
+    serve(proxy)
+    return proxy.server_address[1]
 
 
 def connector(port, topic, mechanism, password, authority):

@@ -21,10 +21,13 @@ from confluent_kafka.schema_registry import Schema, SchemaRegistryClient
 from confluent_kafka.schema_registry.avro import AvroDeserializer
 from confluent_kafka.schema_registry.protobuf import ProtobufDeserializer
 from confluent_kafka.serialization import MessageField, SerializationContext
+from standardwebhooks import Webhook
+
 from harness import Web, until
 from producers.samples import COLUMNS, LITERALS, compile_proto, inserted, typed
-from standardwebhooks import Webhook
-from producers.test_matrix import SUBJECTS
+from producers.test_type_matrix import SUBJECTS
+
+pytestmark = pytest.mark.cluster_nightly
 
 STATUS = "SELECT status FROM eddy_catalog.sinks"
 EVERYDAY = """CREATE TABLE t (id INT PRIMARY KEY, amount NUMERIC(10,2), name TEXT, day DATE, at TIMESTAMPTZ, raw BYTEA, tags TEXT[], u UUID, ok BOOLEAN);
@@ -253,6 +256,7 @@ def test_a_sink_into_a_table_follows_its_query(server):
     server.run("DROP SINK s", "DROP TABLE sums")
 
 
+@pytest.mark.cluster_sample
 def test_a_sink_into_a_table_appends_each_row_once_under_kills(server):
     count = 100_000
     numbers(server, count, 5)

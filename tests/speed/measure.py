@@ -1,4 +1,4 @@
-"""Measurements for `docs/benchmarks.md`. From `tests`: TESTED_PROGRAM=... python -m speed.measure serving | changes | nexmark | shared | large [name ...]."""
+"""Measurements for `docs/benchmarks.md`. Usage: tests/run.py --binary PATH --module speed.measure serving | changes | nexmark | shared | large [name ...]."""
 
 import json
 import os
@@ -10,9 +10,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from harness import Server
-from harness import Postgres
-from harness import cpu_seconds
+from harness import Postgres, Server, cpu_seconds, server_scope
 
 KEY = "\\set aid random(1, 999000)\n"
 KEYS = "".join(f"\\set k{n} random(1, 1000000)\n" for n in range(100))
@@ -70,17 +68,14 @@ def serving(server, names):
     """pgbench's tables at scale 10 on both sides, with fsync. Medians of three alternating runs."""
     postgres = Postgres(wal_level="replica")
     urls = [f"postgresql://root@127.0.0.1:{server.connection.info.port}/dev", postgres.url]
-    try:
-        for url in urls:
-            subprocess.run([postgres.programs / "pgbench", "-i", "-q", "-s", "10", url], check=True, capture_output=True)
-        settle(server)
-        for name in names or READS:
-            for clients in (1, 8):
-                runs = [[rate(postgres, url, READS[name], clients) for url in urls] for _ in range(3)]
-                ours, theirs = (statistics.median(side) for side in zip(*runs, strict=True))
-                print(f"| {name} | {clients} | {ours:,.0f} | {theirs:,.0f} | {ours / theirs:.2f} |", flush=True)
-    finally:
-        postgres.remove()
+    for url in urls:
+        subprocess.run([postgres.programs / "pgbench", "-i", "-q", "-s", "10", url], check=True, capture_output=True)
+    settle(server)
+    for name in names or READS:
+        for clients in (1, 8):
+            runs = [[rate(postgres, url, READS[name], clients) for url in urls] for _ in range(3)]
+            ours, theirs = (statistics.median(side) for side in zip(*runs, strict=True))
+            print(f"| {name} | {clients} | {ours:,.0f} | {theirs:,.0f} | {ours / theirs:.2f} |", flush=True)
 
 
 def changes(server, names):
@@ -148,9 +143,6 @@ def large(server, names):
 
 
 if __name__ == "__main__":
-    with tempfile.TemporaryDirectory() as folder:
+    with tempfile.TemporaryDirectory() as folder, server_scope():
         measured = Server(Path(folder) / "server")
-        try:
-            {function.__name__: function for function in (serving, changes, nexmark, shared, large)}[sys.argv[1]](measured, sys.argv[2:])
-        finally:
-            measured.kill()
+        {function.__name__: function for function in (serving, changes, nexmark, shared, large)}[sys.argv[1]](measured, sys.argv[2:])

@@ -1,6 +1,6 @@
-"""SQLAlchemy's dialect compliance suite against Eddyline and PostgreSQL: `python -m transactions.sqlalchemy_suite` in `tests`.
+"""SQLAlchemy's dialect compliance suite against Eddyline and PostgreSQL: `tests/run.py --binary PATH --module transactions.sqlalchemy_suite`.
 
-The suite and the list of what PostgreSQL supports come from SQLAlchemy's source package. `TESTED_PROGRAM` names the server's program.
+The suite and the list of what PostgreSQL supports come from SQLAlchemy's source package.
 """
 
 import subprocess
@@ -11,8 +11,8 @@ from pathlib import Path
 from xml.etree import ElementTree
 
 import sqlalchemy
-from harness import Server
-from harness import Postgres
+
+from harness import Postgres, Server, server_scope
 
 
 def outcomes(source, server, query=""):
@@ -31,7 +31,7 @@ def outcomes(source, server, query=""):
 
 
 def main():
-    with tempfile.TemporaryDirectory() as name:
+    with tempfile.TemporaryDirectory() as name, server_scope():
         folder = Path(name)
         download = ["download", "-q", "--no-deps", "--no-binary", "sqlalchemy", "-d", folder, f"sqlalchemy=={sqlalchemy.__version__}"]
         subprocess.run([sys.executable, "-m", "pip", *download], check=True)
@@ -41,11 +41,7 @@ def main():
         # Its setup installs citext and hstore, which Eddyline lacks. Neither server gets them.
         setup = source / "lib/sqlalchemy/dialects/postgresql/provision.py"
         setup.write_text(setup.read_text().replace("in _extensions:", "in []:"))
-        try:
-            theirs, ours = outcomes(source, postgres), outcomes(source, server, "?options=-c%20on_duplicate_key%3Derror")
-        finally:
-            postgres.remove()
-            server.kill()
+        theirs, ours = outcomes(source, postgres), outcomes(source, server, "?options=-c%20on_duplicate_key%3Derror")
     expected = [name for name, failure in theirs.items() if failure is None]
     failed = {name: ours.get(name, "not run") for name in expected if ours.get(name, "not run")}
     for name, failure in failed.items():

@@ -15,8 +15,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
 import pytest
-from harness import until
-from harness import connect, state
+
+from harness import connect, state, until
 
 SECONDS = float(os.environ.get("HISTORY_SECONDS", "8"))
 KEYS = 6

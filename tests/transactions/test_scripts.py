@@ -8,8 +8,8 @@ from pathlib import Path
 
 import psycopg
 import pytest
-from harness import texts
-from harness import connect, new_database
+
+from harness import connect, new_database, texts
 
 SCRIPTS = {
     f"{path.stem}: {title}": text

@@ -7,8 +7,8 @@ import urllib.parse
 from pathlib import Path
 
 import pytest
-from harness import texts
-from harness import connect, new_database
+
+from harness import connect, new_database, texts
 
 
 def tool(*command, cwd=None, given=None, **variables):

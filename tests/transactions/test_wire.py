@@ -13,8 +13,8 @@ import psycopg
 import pyarrow
 import pytest
 import requests
-from harness import until
-from harness import connect, state
+
+from harness import connect, state, until
 
 
 def message(kind, body=b""):

@@ -8,6 +8,9 @@ import random
 import psycopg
 import pyarrow as pa
 import pyarrow.parquet as pq
+import pytest
+
+pytestmark = pytest.mark.cluster_nightly
 
 TEXTS = ["[1,2,3]", " [ 1.5 , -2e3,+.25 ] ", "[1.,2.,3.]", "[0,0,0]", "[1e-46,1e-45,1.17549e-38]", "[3e38,-3e38,1]", "[123456,1234567,0.0001]", "[0.00001]", "[1,2]"]
 WRONG = ["", "[", "[]", "[ ]", "[,]", "[1,]", "[1,,3]", "[1a]", "1,2,3", "{1,2}", "[1,2,3]9", "[1 2]", "[NaN,1]", "[Infinity]", "[-inf]", "[4e38,1]", "[hello]"]

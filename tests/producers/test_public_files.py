@@ -1,19 +1,20 @@
-"""Public test files of the formats, and recorded faults. `SHARED` names the folder that has them."""
+"""Public test files of the formats, and recorded faults, from `../shared`."""
 
 import base64
 import json
 import math
-import os
 from datetime import UTC, datetime
 from decimal import Decimal
-from pathlib import Path
 
 import fastavro
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
-SHARED = Path(os.environ["SHARED"])
+from harness import SHARED
+
+pytestmark = pytest.mark.needs_shared
+
 FORMATS = SHARED / "data/formats"
 
 

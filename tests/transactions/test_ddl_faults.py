@@ -8,9 +8,10 @@ import time
 
 import psycopg
 import pytest
-from harness import Server
-from harness import texts, until
-from harness import connect, state
+
+from harness import Server, connect, state, texts, until
+
+pytestmark = pytest.mark.long
 
 SEEDS = range(*map(int, os.environ.get("DDL_SEEDS", "0:60").split(":")))
 

@@ -6,7 +6,10 @@ import random
 
 import psycopg
 import pytest
+
 from harness import Server
+
+pytestmark = pytest.mark.long
 
 FIRST, LAST = map(int, os.environ.get("SPEED_SEEDS", "0:1").split(":"))
 TABLES = [
@@ -96,6 +99,11 @@ def is_close(ours, theirs):
     """Rows of texts, whose numbers may differ by rounding."""
     pairs = [pair for pair in zip(ours, theirs, strict=True) if pair[0] != pair[1]]
     return all(None not in pair and math.isclose(*map(float, pair), rel_tol=1e-9, abs_tol=1e-9) for pair in pairs)
+
+
+@pytest.fixture
+def server(tmp_path):
+    return Server(tmp_path / "server", EDDYLINE_PARALLELISM="3")
 
 
 def compare(server, postgres, views):

@@ -1,0 +1,34 @@
+"""Lints the Python, the shell scripts and the console's JavaScript."""
+
+import shutil
+import subprocess
+
+from environments import IS_CI, ROOT, TESTS, Command, node_modules, python_environment
+
+
+def linters() -> dict[str, Command]:
+    # Only Feast's annotations are read.
+    home = python_environment("lint", without_dependencies=["feast==0.68.0"])
+    mypy: Command = [home / "bin/mypy", "--strict", "--no-error-summary", "--cache-dir", home / "cache"]
+    commands: dict[str, Command] = {
+        "ruff": [home / "bin/ruff", "check", "--quiet", "--no-cache", "--config", "ruff.toml", "."],
+        "shellcheck": [home / "bin/shellcheck", ".ci/run", *sorted(TESTS.rglob("*.sh"))],
+        "mypy": [*mypy, "clients/python/eddyline_feast", "tests/run.py"],
+        # The libraries of the example's model are large, and most have no annotations.
+        "mypy on examples": [*mypy, "--ignore-missing-imports", "examples/retrieval"],
+    }
+    if shutil.which("npm") or IS_CI:
+        commands["oxlint"] = [node_modules("lint") / ".bin/oxlint", "--deny-warnings", "--config", ".oxlintrc.json", "src/http/console"]
+    else:
+        print("skipped: oxlint (npm is not installed)", flush=True)
+    return commands
+
+
+def lint() -> int:
+    """Runs every linter, and returns the exit status."""
+    failures = 0
+    for name, command in linters().items():
+        has_failed = subprocess.run(command, cwd=ROOT, check=False).returncode != 0
+        print(f"{name}: {'FAILED' if has_failed else 'ok'}", flush=True)
+        failures += has_failed
+    return min(failures, 1)
