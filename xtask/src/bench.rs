@@ -1,13 +1,47 @@
-//! `cargo xtask bench`: runs the built-in benchmarks and prints the tables of docs/benchmarks.md.
+//! `cargo xtask bench [NAME ..]`: reproduces the figures of docs/benchmarks.md.
 
-use crate::output;
-use anyhow::{Context, Result};
+use crate::{output, root};
+use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use std::path::Path;
 use std::process::Command;
 
 const QUERIES: &[&str] =
     &["q0", "q1", "q2", "q3", "q4", "q5", "q7", "q8", "q9", "q13", "q14", "q15", "q16", "q17", "q18", "q19", "q20", "q21", "q22"];
+
+enum Driver {
+    /// Runs `eddyline bench`.
+    BuiltIn(fn(&Path) -> Result<()>),
+    /// A workload of `tests/speed/measure.py`, and the columns of the rows that it prints.
+    Table(&'static str, &'static str),
+    /// A Python module in `tests`, and its workload.
+    Script(&'static str, &'static str),
+    /// A phase of `tests/run.py`, and a test that prints its timings at its nightly size.
+    Test(&'static str, &'static str),
+}
+
+/// What precedes the dot in a name selects the whole group.
+const BENCHMARKS: &[(&str, Driver)] = &[
+    ("nexmark", Driver::BuiltIn(nexmark)),
+    ("latency", Driver::BuiltIn(latency)),
+    ("kv", Driver::BuiltIn(store)),
+    ("speed.serving", Driver::Table("serving", "Query | Clients | Eddyline | PostgreSQL | Ratio")),
+    ("speed.changes", Driver::Table("changes", "Construct | ms at 100,000 rows | ms at 1 M | Ratio")),
+    ("speed.shared", Driver::Table("shared", "Index shared | M rows stored, one view | MB in memory | Ten views | MB in memory")),
+    ("speed.large", Driver::Table("large", "Rows per side | Seconds | CPU-seconds | Peak RSS, MiB")),
+    ("speed.nexmark", Driver::Table("nexmark", "Query | CPU-seconds | DBSP | Ratio | Peak RSS, MiB | DBSP")),
+    ("event_time.closing", Driver::BuiltIn(closing_windows)),
+    ("event_time.windows", Driver::Script("event_time.measure", "windows")),
+    ("event_time.expiry", Driver::Script("event_time.measure", "expiry")),
+    ("event_time.subquery", Driver::Script("event_time.measure", "subquery")),
+    ("databases.snapshot", Driver::Script("databases.measure", "snapshot")),
+    ("databases.changes", Driver::Script("databases.measure", "changes")),
+    ("databases.latency", Driver::Script("databases.measure", "latency")),
+    ("models.clustered", Driver::Script("models.measure", "clustered")),
+    ("models.texts", Driver::Script("models.measure", "texts")),
+    ("models.training", Driver::Test("standalone", "tests/models/test_history.py")),
+    ("models.retrieval", Driver::Test("models", "tests/models/test_embeddings.py")),
+];
 
 fn measure(binary: &Path, arguments: &[&str]) -> Result<Vec<Value>> {
     let lines = output(Command::new(binary).arg("bench").args(arguments).arg("--json"))?;
@@ -18,34 +52,68 @@ fn number(result: &Value, field: &str) -> Result<f64> {
     result[field].as_f64().with_context(|| format!("no {field} in {result}"))
 }
 
-pub(crate) fn run(binary: &Path) -> Result<()> {
-    println!("{}, {} cores", output(Command::new(binary).arg("--version"))?.trim(), std::thread::available_parallelism()?);
-    nexmark(binary)?;
-    latency(binary)?;
-    store(binary)?;
-    beside_peers(binary)
+fn selects(name: &str, benchmark: &str) -> bool {
+    benchmark == name || benchmark.split_once('.').is_some_and(|(group, _)| group == name)
 }
 
-/// The measurements of `tests/speed`, with the Python packages that `cargo xtask test` installs.
-fn beside_peers(binary: &Path) -> Result<()> {
-    let python = binary.ancestors().nth(2).context("the binary lies in the target directory")?.join("tmp/producers/bin/python");
-    anyhow::ensure!(python.exists(), "the other benchmarks need the Python packages that `cargo xtask test` installs");
-    let tables = [
-        ("serving", "Query | Clients | Eddyline | PostgreSQL | Ratio"),
-        ("changes", "Construct | ms at 100,000 rows | ms at 1 M | Ratio"),
-        ("shared", "Index shared | M rows stored, one view | MB in memory | M rows stored, ten views | MB in memory"),
-        ("large", "Rows per side | Seconds | CPU-seconds | Peak RSS, MiB"),
-        ("nexmark", "Query | CPU-seconds | DBSP | Ratio | Peak RSS, MiB | DBSP"),
-    ];
-    for (name, columns) in tables {
-        if name == "nexmark" && std::env::var_os("NEXMARK_DBSP").is_none() {
-            println!("\nSet NEXMARK_DBSP and NEXMARK_DATA to compare with DBSP: see docs/benchmarks.md.");
-            continue;
+/// Runs the named benchmarks, or all of them.
+pub(crate) fn run(binary: &Path, names: &[&str]) -> Result<()> {
+    let known: Vec<&str> = BENCHMARKS.iter().map(|(name, _)| *name).collect();
+    for name in names {
+        ensure!(known.iter().any(|benchmark| selects(name, benchmark)), "unknown benchmark {name}; choose from: {}", known.join(", "));
+    }
+    println!("{}, {} cores", output(Command::new(binary).arg("--version"))?.trim(), std::thread::available_parallelism()?);
+    for (benchmark, driver) in BENCHMARKS {
+        if names.is_empty() || names.iter().any(|name| selects(name, benchmark)) {
+            println!("\n## {benchmark}");
+            run_driver(binary, driver)?;
         }
-        println!("\n| {columns} |\n|---|{}", "--:|".repeat(columns.matches('|').count()));
-        let mut command = Command::new(&python);
-        command.args(["-B", "-m", "speed.measure", name]).env("TESTED_PROGRAM", binary).current_dir(crate::root().join("tests"));
-        print!("{}", output(&mut command)?);
+    }
+    Ok(())
+}
+
+fn run_driver(binary: &Path, driver: &Driver) -> Result<()> {
+    match *driver {
+        Driver::BuiltIn(benchmark) => benchmark(binary),
+        Driver::Table("nexmark", _) if std::env::var_os("NEXMARK_DBSP").is_none() => {
+            println!("\nSkipped. Set NEXMARK_DBSP and NEXMARK_DATA to compare with DBSP: see docs/benchmarks.md.");
+            Ok(())
+        }
+        Driver::Table(workload, columns) => {
+            println!("\n| {columns} |\n|---|{}", "--:|".repeat(columns.matches('|').count()));
+            python(binary, &["--module", "speed.measure", workload])
+        }
+        Driver::Script(module, workload) => python(binary, &["--module", module, workload]),
+        Driver::Test(phase, test) => python(binary, &["--nightly", "--phase", phase, "-n0", "-s", test]),
+    }
+}
+
+fn python(binary: &Path, arguments: &[&str]) -> Result<()> {
+    let mut command = Command::new("python3");
+    command.args(["tests/run.py", "--binary"]).arg(binary).args(arguments).current_dir(root());
+    ensure!(command.status().context("cannot start python3")?.success(), "tests/run.py {} failed", arguments.join(" "));
+    Ok(())
+}
+
+fn median(results: &[Value], field: &str) -> Result<f64> {
+    let mut values = results.iter().map(|result| number(result, field)).collect::<Result<Vec<f64>>>()?;
+    values.sort_by(f64::total_cmp);
+    values.get(values.len() / 2).copied().context("the benchmark printed no result")
+}
+
+/// Nexmark's window queries with and without `EMIT ON WINDOW CLOSE`: medians of three alternating runs.
+fn closing_windows(binary: &Path) -> Result<()> {
+    println!("\n| Query | CPU-seconds | Closing | Peak RSS, MiB | Closing |\n|---|--:|--:|--:|--:|");
+    for query in ["q5", "q7", "q8", "q11"] {
+        let mut updating = Vec::new();
+        let mut closing = Vec::new();
+        for _ in 0..3 {
+            updating.extend(measure(binary, &["nexmark", "--events", "5000000", "--queries", query])?);
+            closing.extend(measure(binary, &["nexmark", "--events", "5000000", "--queries", query, "--closing"])?);
+        }
+        let cpu = |results: &[Value]| median(results, "cpu_seconds");
+        let rss = |results: &[Value]| median(results, "peak_rss_bytes").map(|bytes| bytes / f64::from(1 << 20));
+        println!("| {query} | {:.2} | {:.2} | {:.0} | {:.0} |", cpu(&updating)?, cpu(&closing)?, rss(&updating)?, rss(&closing)?);
     }
     Ok(())
 }
