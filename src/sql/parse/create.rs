@@ -1,11 +1,11 @@
-//! CREATE SOURCE, TABLE, SINK, VIEW and MATERIALIZED VIEW; DROP of relations.
+//! CREATE SOURCE, TABLE, SINK, VIEW and MATERIALIZED VIEW.
 
 use super::constraints::{self, ConstraintKind, ConstraintTree};
+use super::options::{option_list, options};
 use super::sequences::{self, Numbered, SequenceOptions};
 use super::{Cursor, FeedTree, Tree, check_depth};
 use crate::statement::CopyOptions;
 use eddyline_protocol::RelationKind;
-use eddyline_protocol::catalog::secret_reference;
 use eddyline_protocol::constraint::OnDuplicate;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, ObjectName};
@@ -541,91 +541,4 @@ pub(super) fn name_list(c: &mut Cursor<'_>) -> Result<Vec<Named>> {
         }
         c.expect(&Token::Comma)?;
     }
-}
-
-/// `(a.b = 'x', c = 3, d = true, e = SECRET s)`: names in lower case; a name given twice is an error.
-pub(super) fn options(c: &mut Cursor<'_>) -> Result<BTreeMap<String, String>> {
-    option_list(c, false)
-}
-
-/// `takes_flags`: a name without a value is true, as in `WITH (security_barrier)`.
-fn option_list(c: &mut Cursor<'_>, takes_flags: bool) -> Result<BTreeMap<String, String>> {
-    c.expect(&Token::LParen)?;
-    let mut options = BTreeMap::new();
-    if c.eat(&Token::RParen) {
-        return Ok(options);
-    }
-    loop {
-        let start = c.peek().map(|t| t.span.start);
-        let mut name = match c.peek().map(|t| &t.token) {
-            Some(Token::SingleQuotedString(s)) => {
-                c.next();
-                s.to_lowercase()
-            }
-            _ => c.identifier()?.to_lowercase(),
-        };
-        while c.eat(&Token::Period) {
-            name.push('.');
-            name.push_str(&c.identifier()?.to_lowercase());
-        }
-        let is_flag = takes_flags && (c.at(&Token::Comma) || c.at(&Token::RParen));
-        if !is_flag {
-            c.expect(&Token::Eq)?;
-        }
-        let minus = c.eat(&Token::Minus);
-        let value = match c.peek().map(|t| &t.token) {
-            _ if is_flag => "true".to_owned(),
-            Some(Token::Number(n, _)) => {
-                c.next();
-                n.clone()
-            }
-            Some(Token::Word(w)) if w.quote_style.is_none() => {
-                c.next();
-                let named = w.value.eq_ignore_ascii_case("secret") && c.peek_word().is_some();
-                if named { secret_reference(&c.identifier()?) } else { w.value.clone() }
-            }
-            _ => c.string()?,
-        };
-        let value = if minus { format!("-{value}") } else { value };
-        if options.insert(name.clone(), value).is_some() {
-            let position = start.map_or(0, |at| c.positions().of_location(at));
-            return Err(Error::user(SqlState::SYNTAX_ERROR, format!("option \"{name}\" is given more than once")).with_position(position));
-        }
-        if c.eat(&Token::RParen) {
-            return Ok(options);
-        }
-        c.expect(&Token::Comma)?;
-    }
-}
-
-/// DROP of any kind of relation; `None` if this is another statement.
-pub(crate) fn parse_drop(c: &mut Cursor<'_>) -> Result<Option<Tree>> {
-    let kinds = [
-        (&["drop", "source"][..], RelationKind::Source),
-        (&["drop", "table"][..], RelationKind::Table),
-        (&["drop", "view"][..], RelationKind::View),
-        (&["drop", "materialized", "view"][..], RelationKind::MaterializedView),
-        (&["drop", "sink"][..], RelationKind::Sink),
-        (&["drop", "sequence"][..], RelationKind::Sequence),
-        (&["drop", "index"][..], RelationKind::Index),
-        (&["drop", "subscription"][..], RelationKind::Subscription),
-        (&["drop", "type"][..], RelationKind::Type),
-    ];
-    let Some((words, kind)) = kinds.into_iter().find(|(words, _)| c.at_words(words)) else {
-        return Ok(None);
-    };
-    c.eat_words(words);
-    if kind == RelationKind::Index {
-        c.eat_words(&["concurrently"]);
-    }
-    let if_exists = c.eat_words(&["if", "exists"]);
-    let mut names = vec![c.object_name()?];
-    while c.eat(&Token::Comma) {
-        names.push(c.object_name()?);
-    }
-    let cascade = c.eat_words(&["cascade"]);
-    if !cascade {
-        c.eat_words(&["restrict"]);
-    }
-    Ok(Some(Tree::Drop { kind, if_exists, names, cascade }))
 }

@@ -1,6 +1,6 @@
 //! SUBSCRIBE, CREATE SUBSCRIPTION, and cursors over either.
 
-use super::create::options;
+use super::options::options;
 use super::{Cursor, Tree};
 use crate::statement::{FeedBegin, FeedTo};
 use eddyline_types::{Error, Result, SqlState};

@@ -1,6 +1,7 @@
 //! CREATE INDEX.
 
-use super::create::{Named, name_list, named, options};
+use super::create::{Named, name_list, named};
+use super::options::options;
 use super::{Cursor, check_depth, constraints};
 use eddyline_protocol::constraint::Deferral;
 use eddyline_types::{Error, Result};

@@ -1,9 +1,9 @@
 //! Dispatches DDL on catalog objects, and parses secrets, connections and connector options.
 
 use super::alter::{self, AlterTree};
-use super::create::options;
 use super::feed::{SubscriptionTree, parse_subscription};
 use super::index::{self, IndexTree};
+use super::options::options;
 use super::rights::{self, RightsTree};
 use super::roles::{self, RoleTree};
 use super::sequences::{SequenceOptions, parse_options};

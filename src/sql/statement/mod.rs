@@ -3,9 +3,11 @@
 //! A bound statement holds IDs and plans of one catalog snapshot, so a prepared statement is bound again when [`Catalog::version`]
 //! changes. A relation being created has no ID yet. Its entry and graph use [`NEW_RELATION`] and local table numbers, which meta replaces.
 
+mod copy;
 mod ddl;
 mod transaction;
 
+pub use copy::{CopyColumns, CopyIn, CopyOptions};
 pub use ddl::{CreateRelation, Ddl, DdlStep, Load, Replace, Rule, Successor};
 pub use eddyline_protocol::control::DmlKind;
 pub use transaction::{Isolation, SavepointKind, TableLock, TransactionModes, TransactionStatement};
@@ -462,93 +464,6 @@ pub struct Returning {
     pub exprs: Vec<Expr>,
     /// Names and types.
     pub output: SchemaRef,
-}
-
-/// A bound COPY FROM STDIN.
-#[derive(Clone, Debug)]
-pub struct CopyIn {
-    /// The table.
-    pub relation: ObjectId,
-    /// The columns that are sent, in order (storage positions); the others get their defaults.
-    pub columns: Vec<usize>,
-    /// Further columns, which get the next numbers of sequences.
-    pub numbered: Vec<(usize, ObjectId)>,
-    /// For each column of the table but the hidden row id: an expression over the sent columns and the numbered ones.
-    pub exprs: Vec<Expr>,
-    /// The data format.
-    pub options: CopyOptions,
-}
-
-/// Format of COPY.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CopyOptions {
-    /// CSV, else Postgres' text format.
-    pub csv: bool,
-    /// PostgreSQL's binary format. The other options do not apply.
-    pub binary: bool,
-    /// A header line (CSV and text).
-    pub header: bool,
-    /// HEADER MATCH: the header must match the column names.
-    pub header_match: bool,
-    /// Between fields.
-    pub delimiter: char,
-    /// The text that is NULL.
-    pub null: String,
-    /// Quotes a field (CSV).
-    pub quote: char,
-    /// Escapes a quote (CSV).
-    pub escape: char,
-    /// `None`: the client's.
-    pub encoding: Option<eddyline_types::client_encoding::ClientEncoding>,
-    /// Values that are always quoted.
-    pub force_quote: CopyColumns,
-    /// A quoted NULL text is NULL too.
-    pub force_null: CopyColumns,
-    /// The NULL text is a value.
-    pub force_not_null: CopyColumns,
-}
-
-/// The columns that an option of COPY is for.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[allow(missing_docs)]
-pub enum CopyColumns {
-    #[default]
-    None,
-    All,
-    Named(Vec<String>),
-}
-
-impl CopyColumns {
-    /// For each copied column, whether the option applies to it.
-    pub fn among(&self, copied: &[&str]) -> eddyline_types::Result<Vec<bool>> {
-        let CopyColumns::Named(names) = self else { return Ok(vec![*self == CopyColumns::All; copied.len()]) };
-        match names.iter().find(|name| !copied.contains(&name.as_str())) {
-            Some(name) => {
-                Err(eddyline_types::Error::user(eddyline_types::SqlState("42P10"), format!("column \"{name}\" not referenced by COPY")))
-            }
-            None => Ok(copied.iter().map(|column| names.iter().any(|name| name == column)).collect()),
-        }
-    }
-}
-
-/// Postgres' text format.
-impl Default for CopyOptions {
-    fn default() -> Self {
-        CopyOptions {
-            csv: false,
-            binary: false,
-            header: false,
-            header_match: false,
-            delimiter: '\t',
-            null: "\\N".into(),
-            quote: '"',
-            escape: '"',
-            encoding: None,
-            force_quote: CopyColumns::None,
-            force_null: CopyColumns::None,
-            force_not_null: CopyColumns::None,
-        }
-    }
 }
 
 /// A statement in several steps. All read one snapshot, and their changes are written together.
