@@ -1,10 +1,10 @@
-//! Settings: as typed (flag, `EDDYLINE_*` variable, file, default, in this order), then resolved.
+//! Server settings. Precedence: flag, `EDDYLINE_*` variable, file, default.
 //!
-//! An unknown key in the file, a value of the wrong form or an unreadable file is an error of one line. Nothing below this module sees an `Option`
-//! or a text where a number is meant.
+//! An unknown key in the file, an invalid value or an unreadable file is a one-line error. Other modules see only parsed and validated values.
 
 mod environment;
 mod machine;
+mod raw;
 mod units;
 
 pub use environment::unknown_variables;
@@ -15,11 +15,11 @@ use eddyline_protocol::node::Role;
 use eddyline_session::tls::ClientTls;
 use figment::providers::{Format, Serialized, Toml};
 use figment::{Figment, Profile};
-use serde::{Deserialize, Serialize};
+use raw::{RawSettings, defaults};
+use serde::Serialize;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
-use units::{address, duration, number, size, time};
 
 /// Flags of every subcommand that starts a server.
 #[derive(Args, Clone, Debug, Default, Serialize)]
@@ -162,141 +162,84 @@ pub struct Flags {
     config: Option<PathBuf>,
 }
 
-/// Settings as typed.
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Typed {
-    data_dir: String,
-    store_url: String,
-    pg_listen: String,
-    http_listen: String,
-    http_hosts: String,
-    http_origins: String,
-    file_roots: String,
-    store_endpoints: String,
-    cloud_identity: bool,
-    session_defaults: String,
-    parallelism: Number,
-    memory_limit: Number,
-    disk_cache: Number,
-    barrier_interval: String,
-    checkpoint_interval: String,
-    time_travel_retention: String,
-    error_retention: String,
-    backfill_rows: Number,
-    roles: String,
-    meta: String,
-    listen: String,
-    advertise: String,
-    cluster_cert: String,
-    cluster_key: String,
-    cluster_ca: String,
-    tls_cert: String,
-    tls_key: String,
-    tls_client_ca: String,
-    root_password: String,
-    allow_anybody: bool,
-    restore: String,
-    paused: bool,
-    log: String,
-}
-
-/// A number, or a text that holds one: files may write either.
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(untagged)]
-enum Number {
-    Plain(u64),
-    Text(String),
-}
-
-impl Number {
-    fn text(&self) -> String {
-        match self {
-            Number::Plain(n) => n.to_string(),
-            Number::Text(text) => text.clone(),
-        }
-    }
-}
-
-/// Settings, resolved.
+/// Validated settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
     /// Meta log, lock, and the store unless `store_url` is elsewhere.
     pub data_dir: PathBuf,
     /// Object store of the state.
     pub store_url: String,
-    /// Address of the Postgres wire.
+    /// Listen address for the Postgres wire protocol.
     pub pg_listen: SocketAddr,
-    /// Address of HTTP.
+    /// Listen address for HTTP.
     pub http_listen: SocketAddr,
-    /// Names of the Internet under which HTTP clients call this server.
+    /// Allowed Host header names.
     pub http_hosts: Vec<String>,
-    /// Other sites whose pages may use HTTP.
+    /// Allowed CORS origins.
     pub http_origins: Vec<String>,
-    /// What sources may read of the machine.
+    /// Files, endpoints and credentials that sources may use.
     pub access: Access,
-    /// What clients may talk over; `None`: they talk in the clear.
+    /// TLS for clients; `None` disables it.
     pub tls: Option<ClientTls>,
-    /// What root's password is if it has none yet.
+    /// Initial password of root, used only if it has none.
     pub root_password: Option<String>,
-    /// Whether other machines are served although nobody needs a password.
+    /// Allows non-loopback listeners without authentication.
     pub allow_anybody: bool,
-    /// Names and values of session variables for clients that set no others.
+    /// Default values of session variables, by name.
     pub session_defaults: Vec<(String, String)>,
     /// Shards of a parallel fragment.
     pub parallelism: u32,
     /// Bytes for state, buffers and caches.
     pub memory_limit_bytes: u64,
-    /// Bytes on the local disk in front of a remote store; 0: no such cache.
+    /// Size of the local cache for a remote store; 0 disables it.
     pub disk_cache_bytes: u64,
-    /// Between plain barriers while rows flow.
+    /// Interval between plain barriers while rows flow.
     pub barrier_interval: Duration,
-    /// Between checkpoints while rows flow.
+    /// Interval between checkpoints while rows flow.
     pub checkpoint_interval: Duration,
     /// How long superseded rows of tables and views are kept; zero: they are not.
     pub time_travel_retention: Duration,
-    /// How long error records are kept at the least.
+    /// Minimum retention of error records.
     pub error_retention: Duration,
     /// Rows that a backfill reads at a time.
     pub backfill_rows: usize,
-    /// Its part in a cluster; `None`: it is alone.
+    /// `None` for a standalone server.
     pub cluster: Option<ClusterConfig>,
-    /// The backup that a new database goes on from.
+    /// The backup to restore into a new database.
     pub restore: Option<String>,
-    /// Sources stand still until resumed.
+    /// Starts with all sources paused.
     pub paused: bool,
     /// Log filter.
     pub log: String,
 }
 
-/// A process's part in a cluster.
+/// Settings of a cluster node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterConfig {
-    /// What it does.
     pub roles: Vec<Role>,
-    /// Addresses of meta nodes; the first one founds the cluster.
+    /// Addresses of meta nodes; the first one bootstraps the cluster.
     pub meta: Vec<String>,
-    /// Where it listens for other nodes.
+    /// Listen address for other nodes.
     pub listen: SocketAddr,
-    /// Where they reach it.
+    /// Address at which other nodes reach this one.
     pub advertise: String,
-    /// What it proves with who it is; `None`: nodes trust whoever speaks their protocol.
+    /// Mutual TLS; with `None`, peers are not authenticated.
     pub tls: Option<TlsFiles>,
 }
 
-/// PEM files.
+/// PEM files for mutual TLS between nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsFiles {
     /// The node's certificate.
     pub certificate: PathBuf,
     /// Its private key.
     pub key: PathBuf,
-    /// The authority's certificate.
+    /// The CA certificate.
     pub authority: PathBuf,
 }
 
 impl Config {
-    /// How URLs of its HTTP begin.
+    /// `https` if TLS is enabled, else `http`.
     pub fn http_scheme(&self) -> &'static str {
         if self.tls.is_some() { "https" } else { "http" }
     }
@@ -350,24 +293,8 @@ impl Config {
     }
 }
 
-/// Stands for a password.
+/// Shown instead of a password.
 const HIDDEN: &str = "***";
-
-/// A password as it is, or the first line of a file.
-fn password(text: &str) -> Result<Option<String>, ConfigError> {
-    let found = match text.strip_prefix('@') {
-        None => text.to_owned(),
-        Some(file) => {
-            let read = std::fs::read_to_string(file).map_err(|e| ConfigError(format!("root_password cannot be read from {file}: {e}")))?;
-            let line = read.lines().next().unwrap_or_default().to_owned();
-            if line.is_empty() {
-                return Err(ConfigError(format!("root_password: the first line of {file} is empty")));
-            }
-            line
-        }
-    };
-    Ok(Some(found).filter(|password| !password.is_empty()))
-}
 
 /// Options of a URL may be credentials: only their names are shown.
 fn without_secrets(url: &str) -> String {
@@ -380,7 +307,7 @@ fn without_secrets(url: &str) -> String {
     }
 }
 
-/// One line for the user about a wrong setting.
+/// A one-line message about an invalid setting.
 #[derive(Debug, PartialEq, Eq)]
 pub struct ConfigError(pub String);
 
@@ -393,19 +320,19 @@ impl std::fmt::Display for ConfigError {
 impl std::error::Error for ConfigError {}
 
 impl Flags {
-    /// Flags that only name a data directory: for `demo` and the benchmarks.
+    /// Overrides the data directory, for `demo` and the benchmarks.
     pub fn with_data_dir(mut self, dir: &std::path::Path) -> Self {
         self.data_dir = Some(dir.display().to_string());
         self
     }
 
-    /// The same, where the user named none.
+    /// Sets the data directory unless a flag did.
     pub fn with_data_dir_unless_given(mut self, dir: &std::path::Path) -> Self {
         self.data_dir.get_or_insert_with(|| dir.display().to_string());
         self
     }
 
-    /// A directory that goes with its value: in the one that the user named, else where temporary files are.
+    /// Creates a directory that is deleted on drop, inside `--data-dir` if given, else in the system's temporary directory.
     pub fn scratch(&self, prefix: &str) -> std::io::Result<tempfile::TempDir> {
         let mut new = tempfile::Builder::new();
         match &self.data_dir {
@@ -424,7 +351,7 @@ impl Flags {
         self
     }
 
-    /// A role of a cluster, unless --roles names several.
+    /// Sets the cluster role unless `--roles` did.
     pub fn with_role(mut self, role: Role) -> Self {
         self.roles.get_or_insert(role.to_string());
         self
@@ -447,22 +374,22 @@ impl Flags {
         Ok(figment.merge(environment::Variables).merge(Serialized::from(self, Profile::Default)))
     }
 
-    /// The settings that hold.
+    /// Merges and validates the settings.
     pub fn resolve(&self) -> Result<Config, ConfigError> {
-        let typed: Typed = self.figment()?.extract().map_err(|e| ConfigError(one_line(&e)))?;
-        typed.resolve()
+        let settings: RawSettings = self.figment()?.extract().map_err(|e| ConfigError(one_line(&e)))?;
+        settings.resolve()
     }
 
-    /// Lines `key = value  # source` of the settings that hold.
+    /// The effective settings as lines of `key = value  # source`.
     pub fn explain(&self) -> Result<Vec<String>, ConfigError> {
         let figment = self.figment()?;
-        let typed: Typed = figment.extract().map_err(|e| ConfigError(one_line(&e)))?;
-        let values = toml::Table::try_from(&typed).map_err(|e| ConfigError(e.to_string()))?;
-        typed.resolve()?;
+        let settings: RawSettings = figment.extract().map_err(|e| ConfigError(one_line(&e)))?;
+        let values = toml::Table::try_from(&settings).map_err(|e| ConfigError(e.to_string()))?;
+        settings.resolve()?;
         let source = |key: &str| {
             let Some(metadata) = figment.find_metadata(key) else { return "default".to_owned() };
             match metadata.name.as_ref() {
-                name if name.contains("Typed") => "default".to_owned(),
+                name if name.contains("RawSettings") => "default".to_owned(),
                 name if name.contains("Flags") => "flag".to_owned(),
                 name if name.contains("environment") => format!("variable EDDYLINE_{}", key.to_uppercase()),
                 name => metadata.source.as_ref().map_or(name.to_owned(), |s| format!("file {s}")),
@@ -483,153 +410,6 @@ fn one_line(error: &figment::Error) -> String {
     let text = text.replace('\n', " ");
     // A misspelt variable or key: say which, not which struct.
     text.replace(", expected one of", "; the settings are").replace("unknown field: found", "unknown setting")
-}
-
-fn defaults() -> Typed {
-    let cores = std::thread::available_parallelism().map_or(1, |n| n.get() as u64);
-    Typed {
-        data_dir: "./eddyline-data".into(),
-        store_url: String::new(),
-        pg_listen: "127.0.0.1:4566".into(),
-        http_listen: "127.0.0.1:4567".into(),
-        http_hosts: String::new(),
-        http_origins: String::new(),
-        file_roots: String::new(),
-        store_endpoints: String::new(),
-        cloud_identity: false,
-        session_defaults: String::new(),
-        parallelism: Number::Plain(cores),
-        memory_limit: Number::Plain(machine::memory_bytes("/".as_ref()) / 2),
-        disk_cache: Number::Plain(0),
-        barrier_interval: "100ms".into(),
-        checkpoint_interval: "1s".into(),
-        time_travel_retention: "0s".into(),
-        error_retention: "30d".into(),
-        backfill_rows: Number::Plain(4096),
-        roles: String::new(),
-        meta: String::new(),
-        listen: "127.0.0.1:4568".into(),
-        advertise: String::new(),
-        cluster_cert: String::new(),
-        cluster_key: String::new(),
-        cluster_ca: String::new(),
-        tls_cert: String::new(),
-        tls_key: String::new(),
-        tls_client_ca: String::new(),
-        root_password: String::new(),
-        allow_anybody: false,
-        restore: String::new(),
-        paused: false,
-        log: "info".into(),
-    }
-}
-
-fn list(text: &str) -> Vec<String> {
-    text.split(',').map(|t| t.trim().to_owned()).filter(|t| !t.is_empty()).collect()
-}
-
-/// `name=value;name=value`. Whether there are such variables is for sessions to say.
-fn session_defaults(text: &str) -> Result<Vec<(String, String)>, ConfigError> {
-    let settings = text.split(';').map(str::trim).filter(|s| !s.is_empty());
-    let pair = |setting: &str| match setting.split_once('=') {
-        Some((name, value)) => Ok((name.trim().to_owned(), value.trim().to_owned())),
-        None => Err(ConfigError(format!("session_defaults must be like statement_timeout=1min;lock_timeout=10s, not {setting}"))),
-    };
-    settings.map(pair).collect()
-}
-
-impl Typed {
-    fn resolve(&self) -> Result<Config, ConfigError> {
-        let parallelism = number("parallelism", &self.parallelism.text())?;
-        if !(1..=256).contains(&parallelism) {
-            return Err(ConfigError(format!("parallelism must be between 1 and 256, not {parallelism}")));
-        }
-        let memory_limit_bytes = size("memory_limit", &self.memory_limit.text())?;
-        if memory_limit_bytes < 64 << 20 {
-            return Err(ConfigError("memory_limit must be at least 64MiB".into()));
-        }
-        let backfill_rows = number("backfill_rows", &self.backfill_rows.text())?;
-        if !(1..=1 << 20).contains(&backfill_rows) {
-            return Err(ConfigError(format!("backfill_rows must be between 1 and {}, not {backfill_rows}", 1 << 20)));
-        }
-        let cluster = self.cluster()?;
-        if cluster.is_some() && self.store_url.is_empty() {
-            return Err(ConfigError("a node of a cluster needs store_url: the object store that all nodes share".into()));
-        }
-        let data_dir = PathBuf::from(&self.data_dir);
-        let store_url = match self.store_url.as_str() {
-            "" => data_dir.join("store").display().to_string(),
-            url => url.to_owned(),
-        };
-        Ok(Config {
-            store_url,
-            data_dir,
-            pg_listen: address("pg_listen", &self.pg_listen)?,
-            http_listen: address("http_listen", &self.http_listen)?,
-            http_hosts: list(&self.http_hosts),
-            http_origins: list(&self.http_origins),
-            access: Access {
-                file_roots: list(&self.file_roots).into_iter().map(PathBuf::from).collect(),
-                store_endpoints: list(&self.store_endpoints),
-                cloud_identity: self.cloud_identity,
-            },
-            tls: self.client_tls()?,
-            root_password: password(&self.root_password)?,
-            allow_anybody: self.allow_anybody,
-            session_defaults: session_defaults(&self.session_defaults)?,
-            parallelism: parallelism as u32,
-            memory_limit_bytes,
-            disk_cache_bytes: size("disk_cache", &self.disk_cache.text())?,
-            barrier_interval: time("barrier_interval", &self.barrier_interval)?,
-            checkpoint_interval: time("checkpoint_interval", &self.checkpoint_interval)?,
-            time_travel_retention: duration("time_travel_retention", &self.time_travel_retention)?,
-            error_retention: duration("error_retention", &self.error_retention)?,
-            backfill_rows: backfill_rows as usize,
-            cluster,
-            restore: (!self.restore.is_empty()).then(|| self.restore.clone()),
-            paused: self.paused,
-            log: self.log.clone(),
-        })
-    }
-}
-
-impl Typed {
-    fn cluster(&self) -> Result<Option<ClusterConfig>, ConfigError> {
-        let (roles, meta) = (list(&self.roles), list(&self.meta));
-        if roles.is_empty() && meta.is_empty() {
-            return Ok(None);
-        }
-        if roles.is_empty() {
-            return Err(ConfigError("meta names the nodes of a cluster: roles must say what this one does in it".into()));
-        }
-        if meta.is_empty() {
-            return Err(ConfigError("a node of a cluster needs meta: the addresses of the meta nodes, e.g. a:4568,b:4568,c:4568".into()));
-        }
-        let roles = roles.iter().map(|r| r.parse().map_err(ConfigError)).collect::<Result<_, _>>()?;
-        let advertise = if self.advertise.is_empty() { self.listen.clone() } else { self.advertise.clone() };
-        Ok(Some(ClusterConfig { roles, meta, listen: address("listen", &self.listen)?, advertise, tls: self.tls_files()? }))
-    }
-
-    fn client_tls(&self) -> Result<Option<ClientTls>, ConfigError> {
-        let file = |text: &String| (!text.is_empty()).then(|| PathBuf::from(text));
-        match (file(&self.tls_cert), file(&self.tls_key), file(&self.tls_client_ca)) {
-            (None, None, None) => Ok(None),
-            (Some(certificate), Some(key), authority) => Ok(Some(ClientTls { certificate, key, authority })),
-            _ => Err(ConfigError("TLS with clients needs both tls_cert and tls_key".into())),
-        }
-    }
-
-    fn tls_files(&self) -> Result<Option<TlsFiles>, ConfigError> {
-        let files = [&self.cluster_cert, &self.cluster_key, &self.cluster_ca];
-        if files.iter().all(|f| f.is_empty()) {
-            return Ok(None);
-        }
-        if files.iter().any(|f| f.is_empty()) {
-            return Err(ConfigError("TLS between nodes needs all of cluster_cert, cluster_key and cluster_ca".into()));
-        }
-        let [certificate, key, authority] = files.map(PathBuf::from);
-        Ok(Some(TlsFiles { certificate, key, authority }))
-    }
 }
 
 #[cfg(test)]

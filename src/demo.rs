@@ -8,9 +8,12 @@ use std::process::ExitCode;
 use std::time::Duration;
 use tokio_postgres::{NoTls, SimpleQueryMessage};
 
+// The public name in earlier releases.
+pub use self::DemoArgs as Args;
+
 /// Arguments of `eddyline demo`.
 #[derive(Parser)]
-pub struct Args {
+pub struct DemoArgs {
     /// Exit after this many seconds; 0 runs until Ctrl-C
     #[arg(long, default_value_t = 0)]
     seconds: u64,
@@ -32,7 +35,7 @@ const SHOWN: &str = "SELECT user_id, visits, last_seen FROM user_visit_counts OR
 const TOTALS: &str = "SELECT count(*) AS users, sum(visits) AS visits FROM user_visit_counts";
 
 /// Runs the demo.
-pub fn run(args: Args) -> ExitCode {
+pub fn run(args: DemoArgs) -> ExitCode {
     match start(args) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -42,7 +45,7 @@ pub fn run(args: Args) -> ExitCode {
     }
 }
 
-fn start(args: Args) -> anyhow::Result<()> {
+fn start(args: DemoArgs) -> anyhow::Result<()> {
     let directory = tempfile::Builder::new().prefix("eddyline-demo-").tempdir()?;
     let config = args.flags.with_log("warn").with_data_dir_unless_given(directory.path()).resolve()?;
     logging::install(&config.log)?;
@@ -67,7 +70,7 @@ async fn show(node: &Node, seconds: u64) -> anyhow::Result<()> {
     for statement in TUTORIAL {
         println!("\ndev=> {statement};");
         match client.batch_execute(statement).await {
-            // In a directory that somebody named it may be there from the last time.
+            // A user-supplied data directory may have the relation from an earlier run.
             Err(error) if error.code().is_some_and(|code| code.code() == "42P07") => {
                 println!("{}", error.as_db_error().map_or("", |e| e.message()))
             }

@@ -1,15 +1,15 @@
-//! The allocator's options, and what a thread has taken from it.
+//! jemalloc options and per-thread allocation counters.
 
 use tikv_jemalloc_ctl::thread::{self, ThreadLocal};
 
-/// Freed memory returns to the system after half a second, also that of sleeping threads; the rest lies in huge pages.
+/// Returns freed memory to the system after 500 ms, also for idle threads, and uses transparent huge pages.
 // SAFETY: jemalloc declares this symbol as a weak `const char *`. This is a pointer to a static, NUL-terminated string.
 #[allow(unsafe_code)]
 #[unsafe(export_name = "_rjem_malloc_conf")]
 #[used]
 static OPTIONS: &u8 = &b"background_thread:true,dirty_decay_ms:500,muzzy_decay_ms:0,thp:always\0"[0];
 
-/// Bytes that this thread has taken and not given back; those of other threads count where they were taken.
+/// Bytes allocated minus bytes freed by this thread.
 pub(crate) fn held_by_thread() -> i64 {
     thread_local! {
         static COUNTERS: Option<(ThreadLocal<u64>, ThreadLocal<u64>)> =

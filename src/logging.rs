@@ -4,12 +4,12 @@ use crate::config::ConfigError;
 use std::io::IsTerminal;
 use tracing_subscriber::EnvFilter;
 
-/// Libraries that warn of what is normal, unless they are asked for.
+/// Default levels for libraries that log routine events too loudly.
 const QUIET: &str = "openraft=error,actix_server=warn";
 
 /// Installs the logger for the process; a filter that cannot be read is an error. Later calls keep the first logger.
 pub fn install(filter: &str) -> Result<(), ConfigError> {
-    // The last word on a target wins.
+    // The last directive for a target wins.
     let filter =
         EnvFilter::try_new(format!("{QUIET},{filter}")).map_err(|e| ConfigError(format!("log must be a level or a filter: {e}")))?;
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(std::io::stderr().is_terminal());

@@ -42,13 +42,13 @@ enum Command {
     /// Run a frontend node, which serves the Postgres wire protocol and REST
     Frontend(Flags),
     /// Run the tutorial in a temporary directory and show the view live
-    Demo(demo::Args),
+    Demo(demo::DemoArgs),
     /// Open a SQL shell
-    Sql(shell::Args),
+    Sql(shell::SqlArgs),
     /// Administer a running server
     Ctl(shell::CtlArgs),
     /// Run benchmarks
-    Bench(bench::Args),
+    Bench(bench::BenchArgs),
     /// Print the effective settings and the source of each
     Config(Flags),
     /// Print a shell completion script
@@ -112,7 +112,7 @@ fn usage(error: &clap::Error) -> ExitCode {
     ExitCode::from(EXIT_USAGE)
 }
 
-/// The command that somebody meant: `eddyline ctl store`.
+/// The subcommand path in the arguments, such as `eddyline ctl store`.
 fn asked(arguments: impl Iterator<Item = String>) -> String {
     let (mut command, mut name) = (Cli::command(), "eddyline".to_owned());
     for argument in arguments {

@@ -18,9 +18,12 @@ use tokio_postgres::config::SslMode;
 use tokio_postgres::{AsyncMessage, Client, NoTls, SimpleQueryMessage};
 use typing::{Line, Typing};
 
+// The public name in earlier releases.
+pub use self::SqlArgs as Args;
+
 /// Arguments of `eddyline sql`.
 #[derive(Parser)]
-pub struct Args {
+pub struct SqlArgs {
     /// Run these statements and exit; can be repeated
     #[arg(short, long = "command", value_name = "SQL")]
     command: Vec<String>,
@@ -102,7 +105,7 @@ enum StoreCommand {
 }
 
 /// Runs `eddyline sql`.
-pub fn run(args: Args) -> ExitCode {
+pub fn run(args: SqlArgs) -> ExitCode {
     with_client(&args.url, async |client| {
         if args.command.is_empty() {
             return interactive(client).await;
@@ -209,7 +212,7 @@ fn with_client(url: &str, work: impl AsyncFnOnce(&Client) -> ExitCode) -> ExitCo
         if let (None, Ok(password)) = (config.get_password(), std::env::var("PGPASSWORD")) {
             config.password(password);
         }
-        // As for psql; here it also says that there has to be TLS.
+        // As in psql, except that setting it also requires TLS.
         match std::env::var_os("PGSSLROOTCERT") {
             None => match config.connect(NoTls).await {
                 Ok((client, connection)) => drive(client, connection, work).await,
@@ -226,7 +229,7 @@ fn with_client(url: &str, work: impl AsyncFnOnce(&Client) -> ExitCode) -> ExitCo
     })
 }
 
-/// Works with a connection while the server keeps it.
+/// Runs `work` until it ends or the server closes the connection.
 async fn drive<S, T>(client: Client, connection: tokio_postgres::Connection<S, T>, work: impl AsyncFnOnce(&Client) -> ExitCode) -> ExitCode
 where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -241,7 +244,7 @@ where
     }
 }
 
-/// Runs the connection to its end and prints what the server tells beside the results.
+/// Drives the connection to its end and prints the server's notices.
 async fn notices<S, T>(mut connection: tokio_postgres::Connection<S, T>) -> Option<tokio_postgres::Error>
 where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -256,7 +259,7 @@ where
     }
 }
 
-/// Names for Tab; none if the server does not tell.
+/// Names for tab completion; empty if the query fails.
 async fn names(client: &Client) -> Vec<String> {
     let sql = "SELECT relname FROM pg_class UNION SELECT attname FROM pg_attribute UNION SELECT nspname FROM pg_namespace ORDER BY 1";
     let rows = client.simple_query(sql).await.unwrap_or_default();
@@ -268,7 +271,7 @@ async fn interactive(client: &Client) -> ExitCode {
     let is_typed = std::io::stdin().is_terminal() && std::io::stdout().is_terminal();
     let mut typing = if is_typed { Typing::new().ok() } else { None };
     if is_typed {
-        println!("\\? lists what the shell can do by itself, \\q ends it.");
+        println!("Type \\? for help, \\q to quit.");
     }
     let (mut shell, mut pending, mut all_well) = (Shell::new(is_typed), String::new(), true);
     loop {
@@ -298,7 +301,7 @@ async fn interactive(client: &Client) -> ExitCode {
         if pending.trim().is_empty() && matches!(line.trim(), "quit" | "exit") {
             break;
         }
-        // A command takes its line, wherever it stands: what was typed before it waits.
+        // A backslash command runs at once and leaves an unfinished statement in the buffer.
         if line.trim_start().starts_with('\\') {
             typing.iter_mut().for_each(|typing| typing.remember(&line));
             match shell.command(client, &line).await {
@@ -317,11 +320,11 @@ async fn interactive(client: &Client) -> ExitCode {
     if !pending.trim().is_empty() {
         all_well &= shell.statement(client, &pending).await;
     }
-    // As psql does: typed errors are seen by the person, errors of a script by its exit code.
+    // As in psql, errors affect the exit code only for scripts.
     if is_typed || all_well { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Runs something until it ends, or until somebody who types presses Ctrl-C: then the server is told to end it.
+/// Runs `work` to completion. In an interactive shell, Ctrl-C sends a cancel request.
 async fn until_interrupted<T>(client: &Client, is_typed: bool, work: impl Future<Output = T>) -> (T, bool) {
     if !is_typed {
         return (work.await, false);
@@ -331,13 +334,13 @@ async fn until_interrupted<T>(client: &Client, is_typed: bool, work: impl Future
         done = &mut work => return (done, false),
         _ = tokio::signal::ctrl_c() => {}
     }
-    // Behind the ^C that the terminal shows.
+    // Ends the line on which the terminal echoed ^C.
     println!();
     let token = client.cancel_token();
     let told = match std::env::var_os("PGSSLROOTCERT").map(|file| Trust::of(Path::new(&file))) {
         None => token.cancel_query(NoTls).await,
         Some(Ok(trust)) => token.cancel_query(trust).await,
-        // The connection was made with it.
+        // Not expected: the same CA file loaded when connecting.
         Some(Err(_)) => Ok(()),
     };
     if let Err(error) = told {

@@ -1,4 +1,4 @@
-//! TLS for `eddyline sql` and `eddyline ctl`: the server has to show a certificate of an authority that the user trusts, and the login is bound to it.
+//! TLS for `eddyline sql` and `eddyline ctl`: verifies the server's certificate and provides SCRAM channel binding.
 
 use eddyline_rpc::pem;
 use eddyline_session::tls::end_point;
@@ -16,10 +16,10 @@ use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::{self, ClientConfig};
 use tokio_rustls::{TlsConnector, client};
 
-/// What a login is bound to, from the certificate that the server shows.
+/// Computes the channel binding data from the server's certificate.
 type Binding = fn(&[u8]) -> Option<Vec<u8>>;
 
-/// Connects to servers that an authority vouches for.
+/// A TLS connector that verifies servers against trusted CAs.
 #[derive(Clone)]
 pub struct Trust {
     connector: TlsConnector,
@@ -27,7 +27,7 @@ pub struct Trust {
 }
 
 impl Trust {
-    /// Of the authorities in a PEM file.
+    /// Trusts the CA certificates in a PEM file.
     pub fn of(file: &Path) -> Result<Self> {
         let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
         let builder = builder.with_safe_default_protocol_versions().map_err(|e| pem::unusable(file, &e))?;
@@ -35,13 +35,13 @@ impl Trust {
         Ok(Trust { connector: TlsConnector::from(Arc::new(config)), binding: end_point })
     }
 
-    /// Binds logins to something else: as somebody would who passes them on.
+    /// Overrides the channel binding, so that tests can simulate a relayed login.
     pub fn bound_to(self, binding: Binding) -> Self {
         Trust { binding, ..self }
     }
 }
 
-/// On the way to one server.
+/// A pending TLS handshake with one server.
 pub struct Connecting {
     trust: Trust,
     server: ServerName<'static>,

@@ -1,6 +1,6 @@
 //! `eddyline bench kv`: the state store alone, with keys of 16 bytes and values of 100, as key-value engines are measured.
 //!
-//! Everything is counted in CPU time of the whole process: merging in the background is paid for by the load that causes it.
+//! Results are in CPU time of the whole process, so a load includes the compactions that it causes.
 
 use super::process;
 use crate::runtime;
@@ -23,9 +23,7 @@ use std::sync::Arc;
 const KEY_BYTES: usize = 16;
 const VALUE_BYTES: usize = 100;
 const TABLE: TableId = TableId(1);
-/// Rows of one epoch.
 const EPOCH_ROWS: usize = 200_000;
-/// Rows of a short scan.
 const SHORT: usize = 100;
 
 /// Arguments of `eddyline bench kv`.
@@ -45,7 +43,6 @@ pub struct Args {
     json: bool,
 }
 
-/// Runs the benchmark.
 pub fn run(args: &Args) -> Result<()> {
     let directory = tempfile::Builder::new().prefix("eddyline-bench-").tempdir()?;
     runtime()?.block_on(async {
@@ -71,7 +68,7 @@ struct Bench {
     random: SmallRng,
 }
 
-/// What was done, and in how much CPU time.
+/// Prints one result with its CPU time.
 fn report(args: &Args, what: &str, count: usize, cpu: f64, more: serde_json::Value) {
     let rate = count as f64 / cpu.max(0.01) / 1000.0;
     if args.json {
@@ -163,7 +160,7 @@ impl Bench {
             ("get, 1000 at once, hit", 1000, false),
             ("get, 1000 at once, miss", 1000, true),
         ] {
-            // What is not there lies between keys that are.
+            // Missing keys sort between existing ones.
             let id = |random: &mut SmallRng| key(random.random_range(0..args.keys)).map(|b| b).into_iter().chain(miss.then_some(0));
             let gets = (args.reads / batch).max(1);
             let keys: Vec<BinaryArray> =

@@ -1,5 +1,5 @@
-//! `eddyline bench latency`: what one statement after the other costs on a server with durable state on the local disk, and what an idle
-//! server costs. Everything goes over the Postgres wire.
+//! `eddyline bench latency`: latency of sequential statements, and idle CPU usage, with durable state on the local disk.
+//! All statements use the Postgres wire protocol.
 
 use super::process;
 use crate::config::Flags;
@@ -27,7 +27,6 @@ pub struct Args {
     flags: Flags,
 }
 
-/// Runs the benchmark.
 pub fn run(args: &Args) -> Result<()> {
     let directory = args.flags.scratch("eddyline-bench-")?;
     let config = args.flags.clone().with_log("warn").with_free_ports().with_data_dir(directory.path()).resolve()?;
@@ -69,7 +68,7 @@ async fn measure(args: &Args, writer: &Client, reader: &Client) -> Result<()> {
         let start = clock::now();
         writer.batch_execute(&format!("INSERT INTO t VALUES ({n}, 1)")).await?;
         answered.push(start.elapsed());
-        // Another session, so no read waits for its own write; the view, so the whole way counts.
+        // A second session does not wait for the write, and reading the view measures the whole pipeline.
         loop {
             let rows = reader.simple_query("SELECT n FROM v WHERE v = 1").await?;
             let seen =

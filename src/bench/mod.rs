@@ -8,9 +8,12 @@ mod process;
 use clap::{Parser, Subcommand};
 use std::process::ExitCode;
 
+// The public name in earlier releases.
+pub use self::BenchArgs as Args;
+
 /// Arguments of `eddyline bench`.
 #[derive(Parser)]
-pub struct Args {
+pub struct BenchArgs {
     #[command(subcommand)]
     bench: Bench,
 }
@@ -26,7 +29,7 @@ enum Bench {
 }
 
 /// Runs a benchmark.
-pub fn run(args: Args) -> ExitCode {
+pub fn run(args: BenchArgs) -> ExitCode {
     let done = match args.bench {
         Bench::Nexmark(args) => nexmark::run(args),
         Bench::Latency(args) => latency::run(&args),

@@ -18,13 +18,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_postgres::{Client, NoTls};
 
-/// How long a run may make no progress before it is given up.
+/// A run without progress for this long fails.
 const STALL: Duration = Duration::from_secs(60);
 
 /// Rows of a preloaded chunk.
 const CHUNK_ROWS: usize = 4096;
 
-/// Name, tables as often as they are read, text.
+/// Name, scanned tables (one entry per scan), and SQL.
 type Query = (&'static str, &'static [&'static str], &'static str);
 
 const QUERIES: &[Query] = &[
@@ -48,7 +48,7 @@ const QUERIES: &[Query] = &[
     ("q20", &["bid", "auction"], include_str!("../../benches/nexmark/q20.sql")),
     ("q21", &["bid"], include_str!("../../benches/nexmark/q21.sql")),
     ("q22", &["bid"], include_str!("../../benches/nexmark/q22.sql")),
-    // Not of Nexmark: many live groups that change all the time.
+    // Not a Nexmark query: many groups with frequent updates.
     ("agg", &[PAIRS], "SELECT k, count(*) AS n, sum(v) AS total FROM pairs GROUP BY k"),
 ];
 
@@ -111,12 +111,11 @@ pub struct Args {
     flags: Flags,
 }
 
-/// Runs the benchmark.
 pub fn run(args: Args) -> Result<()> {
     for name in &args.queries {
         if !QUERIES.iter().any(|(known, ..)| known == name) {
             let known: Vec<&str> = QUERIES.iter().map(|(n, ..)| *n).collect();
-            bail!("there is no query {name}; there are {}", known.join(", "));
+            bail!("unknown query {name}; available queries: {}", known.join(", "));
         }
     }
     if let [only] = args.queries.as_slice() {
@@ -186,7 +185,7 @@ fn kind(table: &str) -> Kind {
     }
 }
 
-/// Creates the sources; gives the rows that the query will read.
+/// Creates the sources and returns the number of rows that the query will read.
 async fn sources(args: &Args, query: &Query, client: &Client) -> Result<u64> {
     let mut rows = 0;
     let splits = args.flags.resolve()?.parallelism;
@@ -278,7 +277,7 @@ async fn measure(args: &Args, query: &Query, node: &Node, client: &Client) -> Re
     }))
 }
 
-/// Waits until the job has taken all rows (or, where their number is not known, takes no more).
+/// Waits until the job has read all rows or, if their number is unknown, stops reading.
 async fn until_read(node: &Node, wanted: u64) -> Result<u64> {
     let mut last = (0, eddyline_env::clock::now());
     loop {

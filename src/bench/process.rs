@@ -1,4 +1,4 @@
-//! What the operating system says of this process: CPU time of all threads, and peak memory.
+//! CPU time and memory usage of this process, from `/proc`.
 
 /// Clock ticks per second of `/proc/self/stat`; fixed at 100 on Linux for user space.
 const TICKS_PER_SECOND: f64 = 100.0;

@@ -37,7 +37,7 @@ pub(super) fn size(key: &str, text: &str) -> Result<u64, ConfigError> {
     count.checked_mul(factor).ok_or_else(wrong)
 }
 
-/// The time between things that happen again and again.
+/// Parses the interval of a periodic task.
 pub(super) fn time(key: &str, text: &str) -> Result<Duration, ConfigError> {
     match duration(key, text)? {
         time if (1..=3_600_000).contains(&time.as_millis()) => Ok(time),

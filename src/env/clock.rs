@@ -23,7 +23,7 @@ pub fn monotonic_nanos() -> u64 {
     START.get_or_init(std::time::Instant::now).elapsed().as_nanos() as u64
 }
 
-/// When simulated worlds begin, in microseconds since the Unix epoch.
+/// Start time of a simulation, in microseconds since the Unix epoch.
 const SIMULATED_START: u64 = 1_800_000_000_000_000;
 
 /// Microseconds since the Unix epoch.
@@ -39,12 +39,11 @@ pub fn unix_millis() -> u64 {
     unix_micros() / 1000
 }
 
-/// Waits.
 pub async fn sleep(duration: Duration) {
     tokio::time::sleep(duration).await;
 }
 
-/// Holds this thread up: for work on blocking threads, which may outlive the runtime's timer.
+/// Blocks the thread. For blocking threads, which may outlive the runtime's timer.
 pub fn sleep_blocking(duration: Duration) {
     if !simulation::is_on() {
         std::thread::sleep(duration);

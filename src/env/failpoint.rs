@@ -61,7 +61,7 @@ fn parse(action: &str) -> Option<Action> {
     }
 }
 
-/// [`hit`] for one of several of a kind: the point is called `name@label`.
+/// [`hit`] for a single instance: the fail point is named `name@label`.
 pub fn hit_labelled(name: &str, label: &str) -> bool {
     ACTIVE.load(Ordering::Acquire) && !label.is_empty() && hit(&format!("{name}@{label}"))
 }

@@ -1,4 +1,4 @@
-//! A simulated world on one thread: its own clock, and all work in the runtimes of that thread. Paused time of tokio does the rest.
+//! Deterministic simulation on one thread: a virtual clock, with all tasks on that thread's runtimes and tokio's time paused.
 
 mod process;
 
@@ -9,14 +9,14 @@ use std::cell::Cell;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// Every look at the clock asks this first: a process without a simulation looks no further.
+/// Checked first on every clock read, so that a real server skips the thread-local.
 static IS_USED: AtomicBool = AtomicBool::new(false);
 
 thread_local! {
     static ELAPSED: Cell<Option<fn() -> Duration>> = const { Cell::new(None) };
 }
 
-/// Makes this thread a simulated world until it ends. `elapsed`: the time since the world began.
+/// Puts this thread into simulation until it ends. `elapsed` returns the simulated time since the start.
 pub fn enter(elapsed: fn() -> Duration) {
     ELAPSED.set(Some(elapsed));
     IS_USED.store(true, Ordering::Release);
@@ -27,7 +27,7 @@ pub fn is_on() -> bool {
     IS_USED.load(Ordering::Relaxed) && ELAPSED.get().is_some()
 }
 
-/// The time since the simulated world began; `None`: this is the real one.
+/// Simulated time since the start; `None` outside a simulation.
 pub(crate) fn elapsed() -> Option<Duration> {
     if !IS_USED.load(Ordering::Relaxed) {
         return None;

@@ -1,5 +1,5 @@
-//! Tasks and threads. Tasks run on the process's shared multi-thread runtime for I/O, whoever starts them (arbiters have none of their own). Queries and
-//! sources have threads beside it: they may compute without a pause, and what keeps a node alive must not wait for them.
+//! Tasks and threads. All I/O tasks, including those of arbiters, run on one shared multi-thread runtime. Queries and sources have
+//! dedicated runtimes, because they can compute without yielding and must not delay heartbeats.
 #![allow(clippy::disallowed_methods)]
 
 use crate::{clock, simulation};
@@ -16,13 +16,13 @@ pub use tokio::task::JoinHandle;
 
 static RUNTIME: OnceLock<Handle> = OnceLock::new();
 
-/// A runtime for tasks that compute much, apart from the shared one.
+/// A lazily started runtime for CPU-bound tasks.
 struct Apart {
     runtime: OnceLock<Runtime>,
     name: &'static str,
     /// `None`: one for each core.
     threads: Option<usize>,
-    /// Of 100; 50 is the usual one. Barriers and connections go first.
+    /// From 0 to 100; the default is 50. Lower values let barriers and connections run first.
     priority: u8,
     stack_bytes: usize,
 }
@@ -39,7 +39,7 @@ static QUERIES: Apart =
 /// The same for deep plans, which are walked by recursion.
 static DEEP_QUERIES: Apart =
     Apart { runtime: OnceLock::new(), name: "deep-query", threads: Some(4), priority: 25, stack_bytes: DEEP_STACK_BYTES };
-/// With a niceness of 5: shards that have rows go before those who bring more.
+/// With a niceness of 5, so that shards process rows before sources read more.
 static SOURCES: Apart = Apart { runtime: OnceLock::new(), name: "source", threads: None, priority: 37, stack_bytes: 8 << 20 };
 
 thread_local! {
@@ -68,10 +68,10 @@ impl Apart {
         builder.build().expect("threads can be started")
     }
 
-    /// The calling thread is one of these from now on.
+    /// Marks the calling thread as dedicated and sets its priority.
     fn settle(&self) {
         IS_APART.set(true);
-        // Where the system has no priorities for threads, it is as it was.
+        // Best effort: not every system has thread priorities.
         if let Ok(priority) = ThreadPriorityValue::try_from(self.priority) {
             let _ = ThreadPriority::Crossplatform(priority).set_for_current();
         }
@@ -147,7 +147,7 @@ where
     QUERIES.spawn(future)
 }
 
-/// Starts a task that reads and decodes, or makes, the rows of a source.
+/// Starts a task that reads or generates the rows of a source.
 pub fn source<F>(future: F) -> JoinHandle<F::Output>
 where
     F: Future + Send + 'static,
@@ -156,7 +156,7 @@ where
     SOURCES.spawn(future)
 }
 
-/// Waits in place, while other tasks of this thread go on elsewhere.
+/// Runs blocking work in place, after moving this thread's other tasks to another thread.
 pub fn waiting<T>(work: impl FnOnce() -> T) -> T {
     match Handle::try_current() {
         Ok(current) if current.runtime_flavor() == RuntimeFlavor::MultiThread => tokio::task::block_in_place(work),
@@ -183,7 +183,7 @@ struct HeavyThreads {
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 static LONG: Heavy = Heavy::new("heavy", Some(16));
-/// However many want it, the cores are there for others, too.
+/// Limited to one thread per core, so that other work is not starved.
 static LARGE: Heavy = Heavy::new("large", None);
 
 impl Heavy {
@@ -231,8 +231,8 @@ impl Heavy {
     }
 }
 
-/// Runs work that takes long and waits for it, while other tasks of this thread go on elsewhere. Like queries it has threads that barriers and connections
-/// need not share the cores with. Of what is `large` only a little is done at a time.
+/// Runs CPU-bound work on a low-priority thread and blocks until it ends; the caller's other tasks move to another thread.
+/// At most one `large` job per core runs at a time.
 pub fn heavy<T: Send>(large: bool, work: impl FnOnce() -> T + Send) -> T {
     match Handle::try_current() {
         Ok(current) if current.runtime_flavor() == RuntimeFlavor::MultiThread && !IS_APART.get() && !simulation::is_on() => {
@@ -266,7 +266,7 @@ fn blocking_pool(shared: &Handle) -> Handle {
     POOL.get_or_init(build).handle().clone()
 }
 
-/// Runs a future that computes for long between its waits on the blocking pool: the shared runtime's own threads go on with I/O.
+/// Runs a CPU-bound future on the blocking pool, so that the shared runtime stays free for I/O.
 pub fn computing<F>(future: F) -> JoinHandle<F::Output>
 where
     F: Future + Send + 'static,
@@ -279,7 +279,7 @@ where
     blocking_pool(&handle).spawn_blocking(move || handle.block_on(future))
 }
 
-/// Runs a future that blocks between its waits, as long as it likes, on an operating-system thread of its own. It needs no runtime: no timers, no sockets.
+/// Runs a future that may block on its own thread. There is no runtime, so it cannot use timers or sockets.
 pub fn dedicated(name: &'static str, future: impl Future<Output = ()> + Send + 'static) -> std::io::Result<()> {
     if simulation::is_on() {
         task(name, future);

@@ -7,7 +7,7 @@ use hashbrown::HashMap;
 
 const MAX_LEVEL: u8 = 15;
 
-/// A segment with what only its writer needs.
+/// A segment with the extra state that inserts need.
 pub struct SegmentWriter {
     segment: Segment,
     /// Equal vectors share a node. Many nodes in one place would link only to each other.
@@ -20,7 +20,7 @@ fn bytes_of(vector: &[f32]) -> Vec<[u8; 4]> {
     vector.iter().map(|value| value.to_le_bytes()).collect()
 }
 
-/// Tells vectors apart. It is stored.
+/// Identifies a vector. The hash is stored, so it must not change.
 pub fn vector_hash(vector: &[f32]) -> u64 {
     xxhash_rust::xxh3::xxh3_64(bytes_of(vector).as_flattened())
 }
@@ -31,12 +31,10 @@ impl SegmentWriter {
         SegmentWriter { segment, by_hash: HashMap::new(), lengths: Default::default() }
     }
 
-    /// The graph.
     pub fn segment(&self) -> &Segment {
         &self.segment
     }
 
-    /// Bytes of memory in use.
     pub fn memory_bytes(&self) -> usize {
         self.segment.memory_bytes() + self.by_hash.allocation_size() + 4 * (self.lengths[0].len() + self.lengths[1].len())
     }
@@ -86,7 +84,7 @@ impl SegmentWriter {
         node
     }
 
-    /// Whether one of some nodes is a shorter way to a candidate than its own link.
+    /// Whether a node in `by` is closer to the candidate than the length of the candidate's link.
     fn is_covered(&self, candidate: Candidate, by: &[Candidate]) -> bool {
         let vector = self.segment.vector(candidate.node());
         by.iter().any(|other| self.segment.candidate(vector, other.node()).distance() <= candidate.distance())

@@ -22,9 +22,7 @@ use serde::{Deserialize, Serialize};
 /// The parameters of an index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Shape {
-    /// What it orders by.
     pub distance: Distance,
-    /// The length of its vectors.
     pub dimensions: usize,
     /// Links of a node on an upper layer, at most 100. The bottom layer has twice as many.
     pub m: usize,

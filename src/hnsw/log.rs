@@ -16,7 +16,7 @@ pub(crate) enum Record<'a> {
     Link { node: u32, layer: u8, slot: u8, target: u32 },
     /// A row has the vector of a node.
     Entry { node: u32, key: &'a [u8] },
-    /// That row is gone.
+    /// The entry's row was deleted.
     Remove { entry: u32 },
 }
 

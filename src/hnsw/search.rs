@@ -70,7 +70,7 @@ impl Segment {
         Some(best)
     }
 
-    /// The `ef` nearest nodes of a layer that count, nearest first. The search passes through the others.
+    /// The `ef` nearest eligible nodes of a layer, nearest first. Other nodes are traversed but not returned.
     pub(crate) fn search_layer(
         &self,
         query: &[f32],
@@ -106,7 +106,7 @@ impl Segment {
         })
     }
 
-    /// The ranks and keys of the `ef` entries that seem nearest to a prepared vector, among those that there were after so many pages.
+    /// The ranks and keys of the approximately `ef` nearest entries to a prepared vector, as of the first `pages` log pages.
     pub fn nearest(&self, query: &[f32], ef: usize, pages: u32) -> Vec<(f32, &[u8])> {
         let start = self.descend(query, 0);
         let nodes = self.search_layer(query, start.as_slice(), 0, ef, |node| self.entries_of(node, pages).next().is_some());

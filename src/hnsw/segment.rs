@@ -6,7 +6,7 @@ use crate::Shape;
 use crate::log::{Record, damaged};
 use eddyline_types::Result;
 
-/// Stands for the number of all pages.
+/// A page count that selects the latest state.
 pub const LATEST: u32 = u32::MAX - 1;
 const NONE: u32 = u32::MAX;
 /// Nodes whose vectors share an allocation. Growth copies no vector.
@@ -30,7 +30,7 @@ struct Entry {
     key_end: usize,
 }
 
-/// See the module's documentation.
+/// One HNSW graph with its vectors and row keys.
 pub struct Segment {
     pub(crate) shape: Shape,
     vectors: Vec<Vec<f32>>,
@@ -129,7 +129,7 @@ impl Segment {
         self.nodes.len()
     }
 
-    /// The entries that a node had after so many pages.
+    /// The entries of a node as of the first `pages` log pages.
     pub(crate) fn entries_of(&self, node: u32, pages: u32) -> impl Iterator<Item = u32> {
         let some = |entry: u32| Some(entry).filter(|entry| *entry != NONE);
         let all = std::iter::successors(some(self.nodes[node as usize].newest_entry), move |at| some(self.entries[*at as usize].older));
@@ -151,7 +151,6 @@ impl Segment {
         self.entries.get(entry as usize).filter(|found| found.removed == NONE).map(|found| (self.key(entry), self.vector(found.node)))
     }
 
-    /// Bytes of memory in use.
     pub fn memory_bytes(&self) -> usize {
         let words = self.vectors.len() * BLOCK_NODES * self.shape.dimensions + self.links[0].len() + self.links[1].len();
         4 * words + size_of_val(self.nodes.as_slice()) + size_of_val(self.entries.as_slice()) + self.keys.len()

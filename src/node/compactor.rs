@@ -12,10 +12,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// How often the lease is asked for: well within its time.
+/// Well below the lease duration.
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// See the module's documentation.
+/// Acquires and renews the compactor lease for this node.
 pub(super) struct LeaseHolder {
     meta: Meta,
     node: NodeId,
@@ -29,11 +29,11 @@ impl LeaseHolder {
         LeaseHolder { meta, node, ownership, lease: AtomicU64::new(0) }
     }
 
-    /// Asks for the lease until it is dropped.
+    /// Renews the lease until the future is dropped.
     pub(super) async fn keep(self: Arc<Self>) {
         loop {
             if let Err(error) = self.renew().await {
-                tracing::info!(%error, "compactions wait for the meta group");
+                tracing::info!(%error, "could not renew the compactor lease; retrying");
                 self.lease.store(0, Ordering::Release);
             }
             clock::sleep(INTERVAL).await;

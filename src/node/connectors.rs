@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// A source transaction that fits into one epoch has at most one part in so many of the memory limit. Each operator on its way holds the old
+/// A source transaction is applied in one epoch only up to the memory limit divided by this. Each operator holds the old
 /// and the new rows until the barrier, and the store their copies until the checkpoint.
 const TRANSACTION_SHARE: u64 = 64;
 
@@ -94,7 +94,7 @@ pub(super) fn open_endpoint(vault: &Arc<Vault>, meta: &Meta) -> OpenEndpoint {
     })
 }
 
-/// The frontend, lent to the worker's sinks. It holds the worker itself, so it is taken back when the node stops.
+/// Shares the frontend with the worker's sinks. The frontend holds the worker, so dropping the guard breaks the reference cycle.
 pub(super) struct Lent(watch::Sender<Option<Frontend>>);
 
 impl Lent {
@@ -103,7 +103,7 @@ impl Lent {
         Lent(to)
     }
 
-    /// Lends it until the task is cancelled.
+    /// Holds the guard until the task is cancelled.
     pub(super) async fn keep(self) {
         std::future::pending().await
     }
@@ -115,7 +115,7 @@ impl Drop for Lent {
     }
 }
 
-/// Running connectors hear of ALTER .. SET.
+/// Passes options changed by ALTER .. SET to running connectors.
 pub(super) async fn tell_options(worker: Worker, meta: Meta) {
     let mut catalog = meta.watch_catalog();
     while catalog.changed().await.is_ok() {

@@ -34,9 +34,9 @@ use tokio_util::sync::CancellationToken;
 
 /// How long the last checkpoint of a shutdown may take.
 const LAST_CHECKPOINT: Duration = Duration::from_secs(30);
-/// How long a compaction may take to notice that the node ends.
+/// How long a shutdown waits for compactions to cancel.
 const CLOSE_WAIT: Duration = Duration::from_secs(10);
-/// For other nodes to take over the shards of this one when it ends.
+/// How long a shutdown waits for other nodes to take over this node's shards.
 const DRAIN_WAIT: Duration = Duration::from_secs(10);
 
 /// What a node runs on. A simulation replaces all of it.
@@ -45,7 +45,7 @@ pub struct Infrastructure {
     pub objects: Objects,
     /// The network between nodes.
     pub transport: Transport,
-    /// Between two garbage collections.
+    /// Interval between garbage collections.
     pub garbage_interval: Duration,
     /// In a cluster: see [`StoreConfig::reader_grace`].
     pub reader_grace: Duration,
@@ -59,7 +59,7 @@ impl Infrastructure {
     }
 }
 
-/// See the module's documentation.
+/// The running engines of a node, without client listeners.
 pub struct Core {
     pub(super) node: NodeId,
     pub(super) roles: Vec<Role>,
@@ -75,7 +75,7 @@ pub struct Core {
     peers: Option<Peers>,
 }
 
-/// What the steps of a start share.
+/// State shared by the startup steps.
 struct Assembly<'a> {
     config: &'a Config,
     base: Foundation,
@@ -178,7 +178,7 @@ impl Assembly<'_> {
 }
 
 impl Core {
-    /// Starts the roles; returns when the node takes part. The error is one line for the user.
+    /// Starts the node's roles and returns once it has joined. The error is one line for the user.
     pub async fn start(config: &Config, infrastructure: Infrastructure) -> Result<Core> {
         let base = Foundation::open(config, &infrastructure).await?;
         let mut objects = infrastructure.objects;
@@ -225,7 +225,7 @@ impl Core {
         &self.frontend
     }
 
-    /// Hands over what others can go on with. To be called first.
+    /// Moves shards and Raft leadership to other nodes. The first step of a shutdown.
     pub(super) async fn hand_over(&self) {
         if self.peers.is_none() {
             return;
@@ -233,16 +233,16 @@ impl Core {
         if self.roles.contains(&Role::Compute)
             && let Err(error) = self.meta.drain(self.node, DRAIN_WAIT).await
         {
-            tracing::warn!(%error, "the shards of this node end with it, and start again elsewhere");
+            tracing::warn!(%error, "could not drain this node; its shards will recover on other nodes");
         }
         if self.roles.contains(&Role::Meta)
             && let Err(error) = self.meta.step_down().await
         {
-            tracing::warn!(%error, "the others have to find out that this node does not lead any more");
+            tracing::warn!(%error, "could not transfer leadership; the other meta nodes will hold an election");
         }
     }
 
-    /// Ends this node's part. A standalone server writes a last checkpoint first.
+    /// Stops the engines. A standalone server writes a last checkpoint first.
     pub(super) async fn shutdown(self) -> Result<()> {
         self.compaction.iter().for_each(CancellationToken::cancel);
         self.system.stop();
@@ -251,7 +251,7 @@ impl Core {
             worker.shutdown().await;
         }
         if !self.store.close(CLOSE_WAIT).await {
-            tracing::warn!("a compaction did not end in time; its files are garbage");
+            tracing::warn!("compaction did not stop in time; its output will be garbage-collected");
         }
         ended.map_err(|error| plain(error.context("the last checkpoint failed")))
     }

@@ -1,4 +1,4 @@
-//! What the compute nodes do, for who shows the whole cluster.
+//! Collects runtime statistics from the compute nodes.
 
 use super::services::{FIGURES, Nodes};
 use bytes::Bytes;
@@ -12,24 +12,21 @@ use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// A node that does not answer by then is left out this time.
+/// A node that does not respond in time is omitted from the result.
 const WAIT: Duration = Duration::from_secs(1);
 
-/// Figures of one node, or of all.
+/// Statistics of one compute node, or merged over all.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Figures {
-    /// By job.
     pub jobs: JobFigures,
-    /// All shards.
     pub shards: Vec<ShardDetail>,
-    /// Splits of sources.
+    /// One entry per source split.
     pub sources: Vec<SourceDetail>,
-    /// Sinks that deliver.
     pub sinks: Vec<SinkDetail>,
 }
 
 impl Figures {
-    /// Those of a node.
+    /// The statistics of the local worker.
     pub fn of(worker: &Worker) -> Self {
         Figures { jobs: worker.figures(), shards: worker.shards(), sources: worker.sources(), sinks: worker.sinks() }
     }
@@ -48,7 +45,7 @@ impl Figures {
         self.sinks.extend(other.sinks);
     }
 
-    /// Asks all compute nodes.
+    /// Fetches and merges the statistics of all compute nodes.
     pub async fn of_all(meta: &Meta, nodes: &Nodes) -> Self {
         let computes: Vec<NodeId> = meta.nodes().into_iter().filter(|(_, node)| node.does(Role::Compute)).map(|(id, _)| id).collect();
         let ask = async |node: NodeId| -> Result<Option<Figures>> {

@@ -1,7 +1,7 @@
-//! Who a node is: its number and its cluster, in its data directory; and whose the object store is, in the store.
+//! A node's identity: its node and cluster IDs, stored in the data directory.
 //!
-//! The first meta node founds the cluster if its disk is empty and the store belongs to nobody. All others join. A node that lost its disk joins as a new one. The store is
-//! marked when the cluster is founded, so a new cluster is never founded over the files of another.
+//! The first meta node bootstraps the cluster if its data directory is empty and the object store has no owner. All others join; a node that
+//! lost its disk joins as a new one. Bootstrapping marks the store, so a new cluster never starts over the files of another.
 
 use super::ownership::{mark, marks, restorable, restore, take_over};
 use crate::config::{ClusterConfig, Config};
@@ -21,28 +21,26 @@ use std::time::Duration;
 
 /// The file in the data directory.
 const FILE: &str = "node.toml";
-/// Between two looks at the store.
+/// Interval between checks for the store's owner mark.
 const PAUSE: Duration = Duration::from_millis(200);
 
 #[derive(Serialize, Deserialize)]
 struct Stored {
-    /// Hexadecimal: TOML has no numbers so large.
+    /// Hexadecimal, because TOML integers cannot hold every `u64`.
     cluster: String,
     node: u32,
-    /// The backup from which the cluster has yet to be made.
+    /// The backup that has yet to be restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     restores: Option<String>,
 }
 
-/// See the module's documentation.
+/// The cluster and node IDs of this process.
 pub struct Identity {
-    /// The cluster.
     pub cluster: u64,
-    /// This node.
     pub node: NodeId,
-    /// The cluster does not exist yet, and this node makes it.
+    /// The cluster does not exist yet, and this node bootstraps it.
     pub is_founding: bool,
-    /// The backup that it is made from.
+    /// The backup to bootstrap from.
     restores: Option<String>,
     file: PathBuf,
     key: PathBuf,
@@ -54,7 +52,7 @@ impl Identity {
         format!("{:016x}", self.cluster)
     }
 
-    /// Reads the identity, or gets one.
+    /// Loads the identity, or obtains one by bootstrapping or joining.
     pub async fn find(
         all: &Config,
         objects: &Objects,
@@ -72,7 +70,7 @@ impl Identity {
             let node = NodeId(stored.node);
             let is_founding = stored.restores.is_some() || (marked.is_empty() && node == NodeId(1));
             if !is_founding && marked != [cluster] {
-                bail!("the object store is not that of cluster {}, to which this data directory belongs", stored.cluster);
+                bail!("the object store does not belong to cluster {}, which owns this data directory", stored.cluster);
             }
             return Ok(Identity { cluster, node, is_founding, restores: stored.restores, file, key });
         }
@@ -88,7 +86,7 @@ impl Identity {
         let identity = Identity { cluster, node, is_founding, restores, file, key };
         identity.store()?;
         if identity.restores.is_some() {
-            // Others that join are not to look for the old cluster.
+            // Joining nodes must not find the old cluster's mark.
             take_over(objects, cluster).await.map_err(super::plain)?;
         }
         Ok(identity)
@@ -107,7 +105,7 @@ impl Identity {
                 [cluster] => break *cluster,
                 [] if clock::now() < deadline => clock::sleep(PAUSE).await,
                 [] => bail!(
-                    "no cluster was founded in this object store within {wait:?}: the first of --meta must run, with the same --store-url"
+                    "no cluster was created in this object store within {wait:?}: start the first --meta node with the same --store-url"
                 ),
                 _ => bail!("the object store is marked by several clusters; it cannot be used"),
             }
@@ -128,10 +126,10 @@ impl Identity {
         written.with_context(|| format!("cannot write {}", self.file.display()))
     }
 
-    /// Makes the cluster, if this node founds it, and tells the others what this node is now.
+    /// Bootstraps the cluster if necessary, and registers this node's current address and roles.
     pub async fn establish(&mut self, meta: &Meta, leader: &Leader, objects: &Objects, info: NodeInfo, wait: Duration) -> Result<()> {
         if !self.is_founding {
-            // A node that starts again may have moved.
+            // A restarted node may have a new address.
             return Meta::register(leader, Some(self.node), info, wait).await.map(drop).map_err(super::plain);
         }
         if meta.cluster() == 0 {

@@ -1,7 +1,7 @@
-//! Locks of rows for sessions on any node, kept where the tables' changes arrive.
+//! Serves row locks to sessions on any node. A table's locks live on the node that receives its writes.
 //!
-//! Each `Held` of a session is a stream to that node and ends with it: whoever is lost, his locks are free soon after. What is written goes through the same stream,
-//! so nothing is written under locks that are gone; from then on the locks last until the change is committed, whatever becomes of the session.
+//! Each lock guard of a session is one RPC stream, so its locks are released soon after the session is lost. Writes use the same stream,
+//! so nothing is written under released locks. After a write, the locks are held until it commits, even if the session ends.
 
 use super::services::NOT_HERE;
 use arrow::array::BinaryArray;
@@ -20,64 +20,60 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Number of the stream that holds locks.
+/// RPC method of the lock stream.
 pub const LOCKS: u32 = 0x202;
-/// For a frontend to take an answer.
+/// Timeout for sending a response to a frontend.
 const ANSWER_WAIT: Duration = Duration::from_secs(30);
 /// Longer than any statement waits for its commit.
 const COMMIT_WAIT: Duration = Duration::from_secs(600);
 
-/// Who locks. `number` is the frontend's own for these locks.
+/// The first message of a lock stream, which identifies its locks.
 #[derive(Serialize, Deserialize)]
 pub struct Opening {
-    /// The session and, above it, its node.
+    /// The node ID in the high bits and the session ID in the low bits.
     pub owner: Owner,
-    /// Unique for the owner's node as long as that runs.
+    /// Unique on the owner's node until it restarts.
     pub number: u64,
 }
 
-/// What a session asks of its locks.
+/// A request on a lock stream.
 #[derive(Serialize, Deserialize)]
 pub enum Request {
     /// Answered by [`Locked`].
     Lock {
-        /// The table.
         table: ObjectId,
         /// Keys of its rows; `None`: all.
         keys: Option<Vec<Vec<u8>>>,
-        /// As long as it takes, or only if all are free.
+        /// Waits for conflicting locks instead of giving up.
         waits: bool,
     },
     /// The next message has the changes. Answered by a `Result<Written>`.
     Write {
-        /// Other locks of the same session under which it is written.
+        /// Other lock sets of the same session that protect the write.
         others: Vec<u64>,
     },
     /// Answered by [`Locked`]. Needs codec version 15.
     LockNames {
-        /// The table that they belong to.
         table: ObjectId,
         /// See [`LockTarget::Shared`].
         names: Vec<Vec<u8>>,
-        /// The mode.
         is_exclusive: bool,
-        /// As long as it takes, or only if all are free.
+        /// Waits for conflicting locks instead of giving up.
         waits: bool,
     },
 }
 
-/// Whether rows are locked.
+/// The result of a lock request.
 #[derive(Serialize, Deserialize)]
 pub struct Locked {
-    /// They are.
     pub is_locked: bool,
-    /// The version of the store that has what was changed under earlier locks.
+    /// A store version that includes all writes of earlier lock holders.
     pub version: u64,
 }
 
 /// The locks were lost, and nothing was written.
 pub fn lost() -> Error {
-    let message = "could not serialize access: the node that kept the locks of these rows was lost or gave their table away";
+    let message = "could not serialize access: row locks were lost because their node failed or the table moved";
     Error::new(ErrorKind::Unavailable, SqlState::SERIALIZATION_FAILURE, message).with_hint("Run the transaction again.")
 }
 
@@ -89,12 +85,11 @@ pub struct LockService {
     meta: Meta,
     store: Store,
     locks: RowLocks,
-    /// All that are held and not yet written under, by owner and number.
+    /// Lock sets that no write has taken over yet, by owner and number.
     held: Mutex<HashMap<(Owner, u64), Slot>>,
 }
 
 impl LockService {
-    /// No locks.
     pub fn new(worker: Worker, meta: Meta, store: Store) -> Arc<Self> {
         Arc::new(LockService { worker, meta, store, locks: RowLocks::default(), held: Mutex::default() })
     }
@@ -136,7 +131,7 @@ impl LockService {
             if !is_locked && waits {
                 tokio::select! {
                     locked = held.lock(table, target) => drop(locked?),
-                    // The session asks nothing while it waits: it has given up.
+                    // A waiting session sends nothing, so any event here means that it has cancelled.
                     _ = receiving.next_long() => return Ok(()),
                 }
                 is_locked = true;
@@ -169,7 +164,7 @@ impl LockService {
         let (this, places) = (self.clone(), written.clone());
         spawn::task("locks of a write", async move {
             for (job, generation) in places.jobs {
-                // An error: it was rolled back, and nobody has to wait for it.
+                // An error means a rollback, which also ends the wait.
                 let _ = this.meta.wait_committed(job, generation, places.epoch, COMMIT_WAIT).await;
             }
             drop(held);

@@ -1,26 +1,25 @@
-//! Keeps the process near its memory limit: operators' state gets what the rest of the process leaves.
+//! Keeps the process near its memory limit by adjusting the budget of operator state.
 //!
-//! Caches and buffers have fixed shares. What queries, connections and the allocator take besides is only known from outside, by the pages that the
-//! process has.
+//! Caches and buffers have fixed shares. Memory of queries, connections and the allocator is measured only through the resident set size.
 
 use eddyline_actors::Worker;
 use eddyline_env::clock;
 use eddyline_store::Store;
 use std::time::Duration;
 
-/// Between two looks.
+/// Interval between budget adjustments.
 const TICK: Duration = Duration::from_millis(500);
 /// Samples per tick while the resident size changes.
 const BURST_SAMPLES: u32 = 10;
-/// The share of the limit that is aimed at.
+/// Target resident size, as a fraction of the limit.
 const AIM: f64 = 0.94;
 
-/// What operators' state may take at the start, and when the rest of the process takes little.
+/// The initial and maximum budget of operator state.
 pub(crate) fn state_share(limit: u64) -> u64 {
     limit / 8 * 3
 }
 
-/// Runs until it is dropped.
+/// Adjusts the budget until the future is dropped.
 pub(crate) async fn watch(worker: Worker, store: Store, limit: u64) {
     metrics::gauge!("eddyline_memory_limit_bytes").set(limit as f64);
     let mut before = 0;
@@ -53,7 +52,7 @@ pub(crate) async fn watch(worker: Worker, store: Store, limit: u64) {
     }
 }
 
-/// The next share of state, from what the process holds now. It shrinks at once and grows slowly: what is evicted is read again.
+/// The next budget of operator state. It shrinks at once and grows slowly, because evicted state must be read again.
 fn next_share(limit: u64, resident: u64, share: u64) -> u64 {
     let room = limit as f64 * AIM - resident as f64;
     let change = if room < 0.0 { room / 4.0 } else { (room / 32.0).min(limit as f64 / 256.0) };
@@ -66,7 +65,7 @@ pub(crate) fn is_short(limit: u64) -> bool {
     resident_bytes().is_some_and(|resident| resident > limit / 4 * 3)
 }
 
-/// Pages of the process that are in memory, where the system tells.
+/// The resident set size, if the system reports it.
 fn resident_bytes() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let line = status.lines().find_map(|l| l.strip_prefix("VmRSS:"))?;

@@ -1,7 +1,7 @@
 //! A node: one process with some or all of the roles. A standalone server has all of them and no peers.
 //!
-//! This file adds the listeners to [`Core`], which assembles the engines. Reading order: `core`; `startup`, `identity` and `ownership` (whose
-//! the data directory and the object store are); `migration`; `compactor`; `services`, `queues`, `locks` and `figures` (calls between nodes);
+//! This file adds the listeners to [`Core`], which assembles the engines. Reading order: `core`; `startup`, `identity` and `ownership` (who
+//! owns the data directory and the object store); `migration`; `compactor`; `services`, `dml_router`, `locks` and `stats` (calls between nodes);
 //! `connectors`, `memory`, `retention` and `system` (background tasks).
 
 mod compactor;
@@ -37,11 +37,11 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::time::Duration;
 
-/// How long the object store may take to show at start that it works.
+/// Timeout of the object store probe at startup.
 const STORE_PROBE: Duration = Duration::from_secs(10);
 /// The longest wait of a session for a commit.
 const COMMIT_WAIT: Duration = Duration::from_secs(300);
-/// How long a start waits for its jobs before it serves without them.
+/// How long startup waits for jobs to recover before it accepts clients.
 const JOBS_READY: Duration = Duration::from_secs(30);
 
 /// A running node.
@@ -53,12 +53,12 @@ pub struct Node {
     http: eddyline_http::Server,
 }
 
-/// Figures of a domain's barriers since the start, for benchmarks.
+/// Statistics of recent barriers, for benchmarks.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct BarrierFigures {
     /// Committed checkpoints among the newest barriers.
     pub checkpoints: usize,
-    /// 99th percentile of injected to collected, milliseconds.
+    /// Barrier latency from injection to collection, p99.
     pub p99_ms: f64,
 }
 
@@ -67,7 +67,7 @@ pub fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .thread_name("eddyline-io")
-        // A plan is as deep as its joins are many.
+        // Plans are walked recursively, and their depth grows with the number of joins.
         .thread_stack_size(spawn::DEEP_STACK_BYTES)
         .enable_all()
         .build()?;
@@ -91,7 +91,7 @@ pub async fn wait_for_signal() {
 }
 
 impl Node {
-    /// Starts everything; returns when the node answers. The error is one line for the user.
+    /// Starts the node and returns once it accepts requests. The error is one line for the user.
     pub async fn start(config: Config) -> Result<Node> {
         eddyline_env::metrics::install();
         eddyline_session::budget::set_process_limit(config.memory_limit_bytes as usize);
@@ -112,22 +112,22 @@ impl Node {
             .await
             .map_err(plain)?;
         if !core.meta.wait_ready(JOBS_READY).await {
-            tracing::warn!("some jobs do not run yet; see eddy_catalog.jobs");
+            tracing::warn!("some jobs are not running yet; see eddy_catalog.jobs");
         }
         Ok(Node { config, core, pgwire, http })
     }
 
-    /// Returns when nothing can be decided any more (meta's log cannot be written), or may be (the store is another's): the process should end.
+    /// Returns when the process must exit: the meta log cannot be written, or another server has taken over the object store.
     pub async fn halted(&self) -> eddyline_types::Error {
         self.core.halted().await
     }
 
-    /// Address of the Postgres wire; the configured one if the node is no frontend.
+    /// The bound Postgres address, or the configured one if the node is not a frontend.
     pub fn pg_address(&self) -> SocketAddr {
         self.pgwire.as_ref().map_or(self.config.pg_listen, eddyline_pgwire::Server::address)
     }
 
-    /// Address of HTTP.
+    /// The bound HTTP address.
     pub fn http_address(&self) -> SocketAddr {
         self.http.address()
     }
@@ -137,12 +137,12 @@ impl Node {
         self.core.frontend()
     }
 
-    /// Figures by job.
+    /// Statistics by job.
     pub fn figures(&self) -> JobFigures {
         self.core.worker.as_ref().map(Worker::figures).unwrap_or_default()
     }
 
-    /// Figures of the newest barriers.
+    /// Statistics of recent barriers.
     pub async fn barrier_figures(&self) -> BarrierFigures {
         let barriers = self.core.meta.barriers().await.unwrap_or_default();
         let mut collect_us: Vec<u64> = barriers.iter().map(|b| b.collect_us).collect();
@@ -154,7 +154,7 @@ impl Node {
         }
     }
 
-    /// Tells where the node is, with a line to paste.
+    /// Prints the startup banner with the node's addresses.
     pub fn greet(&self) {
         let (pg, is_alone) = (self.pg_address(), self.config.cluster.is_none());
         let roles: Vec<String> = self.core.roles.iter().map(ToString::to_string).collect();
@@ -169,8 +169,7 @@ impl Node {
         }
     }
 
-    /// Stops listening, makes everything durable and ends all shards. An error: the last checkpoint did not come about (nothing
-    /// acknowledged is lost).
+    /// Stops listening, writes a last checkpoint and stops all shards. An error means that the checkpoint failed; no acknowledged write is lost.
     pub async fn shutdown(self) -> Result<()> {
         self.core.hand_over().await;
         self.core.stop.cancel();
@@ -191,32 +190,30 @@ fn plain(error: eddyline_types::Error) -> anyhow::Error {
     }
 }
 
-/// What is in it is for its owner only: a new one can be read by nobody else.
+/// A new data directory is accessible only to its owner.
 fn create_data_dir(path: &Path) -> Result<()> {
     let made = DirBuilder::new().recursive(true).mode(0o700).create(path);
     made.with_context(|| format!("cannot create the data directory {}", path.display()))
 }
 
-/// Gives `root` its first password, and refuses to serve other machines while nobody needs one: whoever reaches the server would be its owner.
+/// Sets the initial password of `root`, and rejects non-loopback listeners without authentication, where every client would be a superuser.
 async fn guard(config: &Config, frontend: &Frontend, addresses: &[SocketAddr]) -> Result<()> {
-    // A cluster that comes back needs no decision for that: it knows its users.
+    // A restarted cluster already has its users, and needs no Raft write here.
     if let Some(password) = config.root_password.as_ref().filter(|_| !frontend.catalog().asks_for_passwords()) {
-        frontend.set_first_password(password).await.map_err(|e| anyhow!("root got no password: {e}"))?;
+        frontend.set_first_password(password).await.map_err(|e| anyhow!("could not set the password of root: {e}"))?;
     }
     let Some(open) = addresses.iter().find(|address| !address.ip().is_loopback()) else { return Ok(()) };
     if !frontend.is_open().await {
         return Ok(());
     }
     if config.allow_anybody {
-        tracing::warn!("whoever reaches {open} may read and change everything: nobody needs a password");
+        tracing::warn!("authentication is disabled: any client that reaches {open} has full access");
         return Ok(());
     }
-    Err(anyhow!(
-        "{open} can be reached from other machines, and nobody needs a password: give root one with EDDYLINE_ROOT_PASSWORD=..., or say --allow-anybody"
-    ))
+    Err(anyhow!("{open} can be reached from other machines without authentication: set EDDYLINE_ROOT_PASSWORD, or pass --allow-anybody"))
 }
 
-/// Refuses a store that says no. One that does not answer may come back: the node starts, and its jobs wait for it.
+/// Fails if the store rejects requests. If it is only unavailable, the node starts and its jobs wait.
 async fn probe(objects: &Objects) -> Result<()> {
     match clock::timeout(STORE_PROBE, objects.probe()).await {
         Some(Ok(())) => Ok(()),
@@ -224,11 +221,11 @@ async fn probe(objects: &Objects) -> Result<()> {
             Err(anyhow!("the object store cannot be used: {error}"))
         }
         Some(Err(error)) => {
-            tracing::warn!(%error, "the object store takes nothing at the moment; jobs wait for it");
+            tracing::warn!(%error, "the object store is unavailable; jobs will wait for it");
             Ok(())
         }
         None => {
-            tracing::warn!("the object store does not answer within {STORE_PROBE:?}; jobs wait for it");
+            tracing::warn!("the object store did not respond within {STORE_PROBE:?}; jobs will wait for it");
             Ok(())
         }
     }

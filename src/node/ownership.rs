@@ -1,4 +1,4 @@
-//! Whose an object store is. The owner marks it, and a standalone server also records each start.
+//! Ownership of the object store. The owner marks it, and a standalone server also records each start.
 //!
 //! A server with another identity, or with an old copy of the owner's data directory, is refused. A successor deletes its predecessor's mark
 //! or start before it reads a backup or writes a file; the predecessor checks both before it deletes files, and exits when they are replaced.
@@ -22,9 +22,9 @@ const MARK: &str = "cluster/";
 const STARTS: &str = "starts/";
 /// In a data directory that was refused as an old copy: the number of that start.
 const REFUSED_START: &str = "refused-start";
-/// Between two checks, and before an unavailable store is tried again.
+/// Interval between ownership checks and between retries.
 const PAUSE: Duration = Duration::from_secs(2);
-/// Attempts at a step that a start cannot do without.
+/// Attempts at a required startup step.
 const ATTEMPTS: usize = 5;
 
 fn object(folder: &str, number: u64) -> String {
@@ -61,7 +61,7 @@ fn refused(message: &str) -> Error {
 }
 
 fn foreign() -> Error {
-    refused("the object store belongs to another database").with_hint("Use the data directory of that one, or an empty store.")
+    refused("the object store belongs to another database").with_hint("Use that database's data directory, or an empty object store.")
 }
 
 /// The owners that have marked a store: one, or none.
@@ -76,7 +76,7 @@ pub(super) async fn mark(objects: &Objects, owner: u64, predecessors: &[u64]) ->
         return Ok(());
     }
     objects.delete(&object(MARK, owner)).await?;
-    Err(refused("another database was founded in this object store at the same time"))
+    Err(refused("another database was created in this object store at the same time"))
 }
 
 /// The state in a backup whose files all exist, and the version id to continue from.
@@ -108,11 +108,11 @@ enum Standing {
     Lost(Error),
 }
 
-/// A node's right to its object store.
+/// Tracks whether this node still owns its object store.
 pub(super) struct Ownership {
     objects: Objects,
     meta: Meta,
-    /// Of a standalone server.
+    /// Set only for a standalone server.
     data_dir: Option<PathBuf>,
     /// This process has tried to record its start: finding that number later means that only the reply was lost.
     has_tried: AtomicBool,
@@ -210,7 +210,7 @@ impl Ownership {
                 Err(error) if error.sqlstate() == SqlState::OBJECT_IN_USE => {
                     return drop(self.standing.send_replace(Standing::Lost(error)));
                 }
-                Err(error) => tracing::debug!(%error, "the ownership of the object store is checked again later"),
+                Err(error) => tracing::debug!(%error, "could not verify ownership of the object store; retrying"),
                 Ok(()) => {}
             }
         }
@@ -221,7 +221,7 @@ impl Ownership {
         matches!(*self.standing.borrow(), Standing::Held)
     }
 
-    /// Returns when the store turns out to be another's.
+    /// Returns when another server owns the store.
     pub(super) async fn wait_lost(&self) -> Error {
         match self.standing.subscribe().wait_for(|standing| matches!(standing, Standing::Lost(_))).await.as_deref() {
             Ok(Standing::Lost(error)) => error.clone(),

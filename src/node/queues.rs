@@ -1,4 +1,4 @@
-//! Statements on their way to the node that has their table's queue, and the locks of their rows there.
+//! Routes DML writes and row lock requests to the node that has the table's queue.
 
 use super::locks::{LOCKS, Locked, Opening, Request, lost};
 use super::services::{NOT_HERE, Nodes, WRITE};
@@ -24,12 +24,12 @@ use tokio::time::Instant;
 
 /// How long a statement waits for a table that is being moved or rebuilt.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Before it is asked again where the table is.
+/// Delay before a table's location is looked up again.
 const PAUSE: Duration = Duration::from_millis(50);
 /// The longest wait for the epoch of a statement; the session gives up earlier.
 const WRITE_WAIT: Duration = Duration::from_secs(300);
 
-/// See the module's documentation.
+/// The `DmlSink` of a cluster frontend.
 #[derive(Clone)]
 pub struct Queues {
     inner: Arc<Inner>,
@@ -40,13 +40,13 @@ struct Inner {
     meta: Meta,
     store: Store,
     nodes: Arc<Nodes>,
-    /// Where tables were.
+    /// Cached table locations.
     known: Mutex<BTreeMap<JobId, NodeId>>,
-    /// Numbers for locks.
+    /// The last lock set number.
     last: AtomicU64,
 }
 
-/// What is larger goes over a stream, in parts.
+/// Larger writes use a stream instead of a call.
 const BY_CALL_BYTES: usize = 1 << 20;
 
 impl Queues {
@@ -56,7 +56,7 @@ impl Queues {
         Locks { queues: self.clone(), opening, stream: None, joined: BTreeSet::new() }
     }
 
-    /// The queues as `node` sees them: asks meta where tables are, reaches them over `nodes` and reads them from `store`.
+    /// A router on `node`, which looks up table locations in `meta` and connects through `nodes`.
     pub fn new(node: NodeId, meta: Meta, store: Store, nodes: Arc<Nodes>) -> Self {
         Queues { inner: Arc::new(Inner { node, meta, store, nodes, known: Mutex::default(), last: AtomicU64::new(0) }) }
     }
@@ -88,11 +88,11 @@ impl Inner {
 }
 
 fn unknown() -> Error {
-    let message = "the node that has the table was lost before it answered: it is not known whether the change was made";
-    Error::new(ErrorKind::Unavailable, SqlState("08007"), message).with_hint("Look before you run it again.")
+    let message = "connection to the table's node was lost: it is not known whether the change was committed";
+    Error::new(ErrorKind::Unavailable, SqlState("08007"), message).with_hint("Check whether the change was applied before retrying.")
 }
 
-/// For a table that is being moved or rebuilt.
+/// Bounds the retries for a table that is being moved or rebuilt.
 struct Patience {
     deadline: Instant,
 }
@@ -102,10 +102,10 @@ impl Patience {
         Patience { deadline: clock::now() + PATIENCE }
     }
 
-    /// Waits before the next attempt; an error when it is over.
+    /// Sleeps before the next attempt, or fails after the deadline.
     async fn pause(&self) -> Result<()> {
         if clock::now() >= self.deadline {
-            return Err(Error::unavailable("the table takes no changes at the moment")
+            return Err(Error::unavailable("table is recovering and cannot accept writes; retry")
                 .with_hint("Its job is starting or failing: see eddy_catalog.jobs."));
         }
         clock::sleep(PAUSE).await;
@@ -142,13 +142,13 @@ impl DmlSink for Queues {
 struct Locks {
     queues: Queues,
     opening: Opening,
-    /// Open as long as there are any.
+    /// Open while any lock is held.
     stream: Option<Stream>,
-    /// Other locks that are one with these.
+    /// Other lock sets that were merged into this one.
     joined: BTreeSet<u64>,
 }
 
-/// Asks over a stream and waits for the answer; only a node that is gone is not waited for.
+/// Sends a request and waits for the response until the connection is lost.
 async fn ask<T: DeserializeOwned>(stream: &mut Stream, messages: &[&[u8]]) -> Result<T> {
     let (sending, mut receiving) = stream.split();
     for message in messages {
@@ -180,7 +180,7 @@ impl Locks {
             Ok(answer) => {
                 self.joined.extend(others);
                 if answer.is_err() {
-                    // It may have moved.
+                    // The table may have moved.
                     self.queues.inner.known.lock().remove(&job);
                 }
                 answer
@@ -202,7 +202,7 @@ impl Keeper for Locks {
         let listed = |keys: &BinaryArray| keys.iter().flatten().map(<[u8]>::to_vec).collect();
         let request = codec::encode(&match target {
             LockTarget::Rows(keys) => Request::Lock { table, keys: keys.map(listed), waits },
-            // A node of an earlier release knows no names: all rows stand for them.
+            // Earlier releases have no named locks, so the whole table is locked instead.
             _ if !self.queues.inner.meta.has_name_locks() => Request::Lock { table, keys: None, waits },
             LockTarget::Shared(names) => Request::LockNames { table, names: listed(names), is_exclusive: false, waits },
             LockTarget::Exclusive(names) => Request::LockNames { table, names: listed(names), is_exclusive: true, waits },
@@ -221,7 +221,7 @@ impl Keeper for Locks {
                     Err(_) => self.stream = None,
                 }
             }
-            // There were none yet that could be lost: a table that moves is followed.
+            // No lock was held yet, so retrying at the table's new location is safe.
             self.queues.inner.known.lock().remove(&job);
             patience.pause().await?;
         };

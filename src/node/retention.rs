@@ -1,4 +1,4 @@
-//! What compactions keep and what not: error records have an end, and changes that somebody follows stay for a while.
+//! Retention rules for compaction: error records expire, and changes are retained for change feeds.
 
 use arrow::array::{ArrayRef, Int64Array};
 use eddyline_env::clock;
@@ -10,28 +10,28 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Between two looks.
+/// Interval between updates of the error retention bound.
 const TICK: Duration = Duration::from_secs(60);
 
-/// Keeps the changes that somebody follows. The store asks each time: a copy could be older than the version that it compacts.
+/// Retains changes for change feeds. The store calls back each time, because a cached result could be older than the version that it compacts.
 pub(crate) fn keep_changes(store: &Store, meta: &Meta) {
     let catalog = meta.weak_catalog();
     store.keep_changes(move || catalog().map(|catalog| catalog.kept_changes(clock::unix_millis())).unwrap_or_default());
 }
 
-/// Runs until it is dropped, where compactions are.
+/// Expires error records until the future is dropped. Runs on compactors.
 pub(crate) async fn limit_errors(store: Store, meta: Meta, retention: Duration) {
     loop {
         let oldest = Epoch::from_millis(clock::unix_millis().saturating_sub(retention.as_millis() as u64));
         match first_keys(&meta.catalog(), oldest) {
             Ok(keys) => store.forget_rows_below(keys),
-            Err(error) => tracing::warn!(%error, "old error records are kept"),
+            Err(error) => tracing::warn!(%error, "could not expire old error records"),
         }
         clock::sleep(TICK).await;
     }
 }
 
-/// The first key of each job's error records that stays: they are in the order of their epochs.
+/// The first retained key of each job's errors table, which is ordered by epoch.
 fn first_keys(catalog: &Catalog, oldest: Epoch) -> Result<BTreeMap<TableId, Vec<u8>>> {
     let epoch: ArrayRef = Arc::new(Int64Array::from(vec![oldest.0 as i64]));
     let tables = catalog.jobs.values().filter_map(|job| job.graph.table(job.graph.errors_table));

@@ -1,4 +1,4 @@
-//! What a node answers to others, and how it reaches them.
+//! A node's RPC handlers, and its connections to other nodes.
 
 use super::figures::Figures;
 use super::locks::{LOCKS, LockService};
@@ -15,14 +15,14 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-/// Number of the call that brings a statement's changes to its table.
+/// RPC method that writes a statement's changes to a table.
 pub const WRITE: u32 = 0x201;
-/// Number of the call that asks what a node's shards do.
+/// RPC method that returns a node's shard statistics.
 pub const FIGURES: u32 = 0x203;
-/// The table's queue is on another node by now. Never told to users.
+/// The table's queue has moved to another node. Internal: clients never see it.
 pub const NOT_HERE: SqlState = SqlState("ED003");
 
-/// The parts of a node that others talk to.
+/// Dispatches incoming RPCs to the node's engines.
 pub struct Services {
     member: Option<MemberService>,
     worker: OnceLock<Worker>,
@@ -35,7 +35,7 @@ impl Services {
         Services { member, worker: OnceLock::new(), locks: OnceLock::new() }
     }
 
-    /// The node runs shards, and keeps the locks of its tables. To be called once, at start.
+    /// Enables the RPCs of a compute node. Called once, at startup.
     pub fn set_worker(&self, worker: Worker, locks: Arc<LockService>) {
         let _ = self.locks.set(locks);
         let _ = self.worker.set(worker);
@@ -85,7 +85,7 @@ impl Handler for Services {
     }
 }
 
-/// The ways to all nodes of the cluster.
+/// Connections to the cluster's nodes, opened on demand.
 pub struct Nodes {
     meta: Meta,
     own: Local,
@@ -102,7 +102,7 @@ impl Handler for NothingServed {
 }
 
 impl Nodes {
-    /// Nodes as meta knows them; `own`: how this one introduces itself.
+    /// Addresses come from `meta`; `own` identifies this node in handshakes.
     pub fn new(meta: Meta, own: Local) -> Self {
         Nodes { meta, own, peers: Mutex::default() }
     }

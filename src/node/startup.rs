@@ -1,4 +1,4 @@
-//! The first step of a start: opening meta and establishing whose the object store is. A standalone server needs no network for that.
+//! The first step of startup: opens meta and claims the object store. A standalone server needs no network for that.
 
 use super::identity::Identity;
 use super::ownership::Ownership;
@@ -19,7 +19,7 @@ use std::time::Duration;
 /// How long a node looks for the rest of its cluster at start.
 const JOIN_WAIT: Duration = Duration::from_secs(60);
 
-/// What the engines are assembled around.
+/// The identity and services that all engines of a node depend on.
 pub(super) struct Foundation {
     /// 0 for a standalone server.
     pub node: NodeId,

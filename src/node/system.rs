@@ -1,6 +1,6 @@
-//! What the system catalog shows of this node: figures, domains, barriers, files.
+//! Runtime state for the system catalog: statistics, domains, barriers and files.
 //!
-//! The catalog's tables are read synchronously, meta answers asynchronously: a task keeps a copy that is at most a second old. A query fetches the shards' figures itself.
+//! Catalog tables are read synchronously but meta responds asynchronously, so a task refreshes a cache every second. A query fetches shard statistics itself.
 
 use super::figures::Figures;
 use super::services::Nodes;
@@ -20,29 +20,28 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// Age of what is shown of meta.
+/// Interval between cache refreshes.
 const REFRESH: Duration = Duration::from_secs(1);
-/// How long a query waits for fresh figures; after that it shows the copy.
+/// How long a query waits for fresh statistics before it uses the cache.
 const QUERY_WAIT: Duration = Duration::from_millis(500);
-/// A node of which the leader has not heard for so long is away.
+/// A node counts as unreachable after this long without contact with the leader.
 const AWAY_MS: u64 = 5_000;
 
 #[derive(Default)]
 struct Copy {
     status: Option<MetaStatus>,
     barriers: Vec<BarrierRecord>,
-    /// Of all compute nodes.
+    /// Merged over all compute nodes.
     figures: Figures,
-    /// When they were asked for.
     figures_asked: Option<clock::Instant>,
 }
 
-/// See the module's documentation.
+/// The `SystemState` of a running node.
 pub struct NodeSystem {
     meta: Meta,
     /// `None`: this node runs no shards.
     worker: Option<Worker>,
-    /// The ways to the nodes of a cluster.
+    /// Connections to the cluster's nodes.
     others: Option<Arc<Nodes>>,
     store: Store,
     copy: Arc<Mutex<Copy>>,
@@ -53,7 +52,7 @@ pub struct NodeSystem {
 }
 
 impl NodeSystem {
-    /// Starts the task that keeps the copy. `others`: the ways to the nodes of a cluster, if this one shows what they do.
+    /// Starts the refresh task. With `others`, statistics cover the whole cluster.
     pub fn new(config: &Config, meta: Meta, worker: Option<Worker>, store: Store, others: Option<Arc<Nodes>>) -> Self {
         let copy = Arc::new(Mutex::new(Copy::default()));
         let stop = CancellationToken::new();
@@ -77,7 +76,7 @@ impl NodeSystem {
         self.stop.cancel();
     }
 
-    /// What shards do: of this process, or of all.
+    /// Reads statistics from the local worker or from the cluster-wide cache.
     fn figures<T>(&self, own: impl FnOnce(&Worker) -> T, of_all: impl FnOnce(&Figures) -> T) -> T {
         match &self.worker {
             Some(worker) if self.others.is_none() => own(worker),

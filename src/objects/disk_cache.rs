@@ -1,7 +1,7 @@
-//! What was read from or written to a remote store lately, on a local disk.
+//! A local disk cache of recent reads from and writes to a remote store.
 //!
-//! Objects never change, so a page of one is right for ever; the disk may lose or damage any of it at any time. The library sums every entry and
-//! drops what it cannot write fast enough.
+//! Objects are immutable, so a cached page is never stale. The disk may lose or corrupt pages: foyer checksums every entry, and drops
+//! those that it cannot write fast enough.
 
 use crate::Objects;
 use bytes::{Bytes, BytesMut};
@@ -12,16 +12,15 @@ use metrics::{Counter, counter};
 use std::ops::Range;
 use std::path::Path;
 
-/// What is kept and looked up at a time. A read of one block gets some of its neighbours: a remote store takes hardly longer for them.
+/// The unit of caching. A block read also fetches its neighbours, which adds little to a remote request.
 const PAGE: u64 = 128 << 10;
-/// What the library frees at a time.
+/// The unit of eviction.
 const EVICTED: usize = 16 << 20;
-/// Less is no use.
 pub(crate) const LEAST: u64 = 16 * EVICTED as u64;
-/// What waits for the disk.
+/// Capacity of the queue of pending disk writes.
 const WAITING: usize = 16 << 20;
 
-/// See the module.
+/// Pages of remote objects, keyed by store, object and page number.
 pub(crate) struct DiskCache {
     pages: HybridCache<String, Bytes>,
     /// Bucket and folder: another store's objects may have the same names.
@@ -36,7 +35,7 @@ impl DiskCache {
         let failed =
             |e: &dyn std::fmt::Display| Error::unavailable(format!("could not open the disk cache in \"{}\": {e}", folder.display()));
         let name = format!("pages-{bytes}");
-        // One of another size cannot be read.
+        // A cache of a different size cannot be reopened.
         for old in folder.read_dir().into_iter().flatten().flatten().filter(|old| *old.file_name() != *name) {
             std::fs::remove_dir_all(old.path()).map_err(|e| failed(&e))?;
         }
@@ -52,7 +51,7 @@ impl DiskCache {
         Ok(DiskCache { pages, place, hits: lookups("hit"), misses: lookups("miss") })
     }
 
-    /// A range of an object: what is missing comes from the store, in one request per gap. `again`: all of it does.
+    /// Reads a range, with one store request per gap in the cache. `again` bypasses the cache.
     pub(crate) async fn read(&self, objects: &Objects, name: &str, size: u64, range: Range<u64>, again: bool) -> Result<Bytes> {
         let numbers = range.start / PAGE..range.end.div_ceil(PAGE);
         let mut pages = match again {
@@ -81,7 +80,7 @@ impl DiskCache {
         Ok(whole.freeze().slice(wanted))
     }
 
-    /// Keeps an object that was just written: compactions and lookups read the newest most.
+    /// Caches an object that was just written, because new objects are read most.
     pub(crate) fn written(&self, name: &str, bytes: &Bytes) {
         for (number, page) in bytes.chunks(PAGE as usize).enumerate() {
             self.keep(name, number as u64, page);
@@ -92,12 +91,12 @@ impl DiskCache {
         format!("{}{name}#{page}", self.place)
     }
 
-    /// A copy: a slice would hold all that came with it until the disk has it.
+    /// Copies the page: a slice would keep the whole response alive until it is on disk.
     fn keep(&self, name: &str, page: u64, bytes: &[u8]) {
         self.pages.storage_writer(self.key(name, page)).insert(Bytes::copy_from_slice(bytes));
     }
 
-    /// A cache that cannot be read has nothing.
+    /// A read error counts as a miss.
     async fn page(&self, name: &str, size: u64, page: u64) -> Option<Bytes> {
         let found = self.pages.get(&self.key(name, page)).await.ok().flatten().map(|entry| entry.value().clone());
         let found = found.filter(|bytes| bytes.len() as u64 == PAGE.min(size - page * PAGE));

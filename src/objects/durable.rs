@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 /// The folder below the root where half-written files live. Listings leave it out.
 pub(crate) const TEMPORARY: &str = ".tmp/";
 
-/// Temporary files that are older belong to nobody: a put does not take that long.
+/// Older temporary files are orphans: no put takes that long.
 const TEMPORARY_AGE_MS: u64 = 60 * 60 * 1000;
 
 /// A local root.
@@ -24,7 +24,7 @@ pub(crate) struct Directory {
     root: PathBuf,
     /// Directories whose own entry in their parent is known to be durable.
     anchored: Mutex<BTreeSet<PathBuf>>,
-    /// Tests ask what is durable.
+    /// Lets tests track which names are durable.
     watched: OnceLock<Arc<Faults>>,
 }
 
@@ -37,7 +37,7 @@ impl Directory {
             let modified = entry.metadata().and_then(|m| m.modified()).ok();
             let modified_ms = modified.and_then(|t| t.duration_since(std::time::UNIX_EPOCH).ok()).map_or(0, |d| d.as_millis() as u64);
             if clock::unix_millis().saturating_sub(modified_ms) > TEMPORARY_AGE_MS {
-                // Only space is at stake, and another process may have removed it already.
+                // Failure only wastes space, and another process may have removed the file.
                 let _ = std::fs::remove_file(entry.path());
             }
         }
@@ -49,7 +49,6 @@ impl Directory {
         Ok(Directory { root: root.to_owned(), anchored: Mutex::default(), watched: OnceLock::new() })
     }
 
-    /// Where an object is.
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.root.join(name)
     }
@@ -59,7 +58,7 @@ impl Directory {
         let (path, temporary) = (self.path(name), self.root.join(format!("{TEMPORARY}{:016x}", random::next_u64())));
         let written = spawn::blocking(move || {
             write_and_rename(&temporary, &path, &bytes).map_err(|error| {
-                // Only space is at stake.
+                // Failure only wastes space.
                 let _ = std::fs::remove_file(&temporary);
                 map_io("write", &path, error)
             })
@@ -74,7 +73,7 @@ impl Directory {
         let (own, path) = (self.path(&own), self.path(name));
         let linked = spawn::blocking(move || {
             let linked = path.parent().map_or(Ok(()), std::fs::create_dir_all).and_then(|()| std::fs::hard_link(&own, &path));
-            // Only space is at stake.
+            // Failure only wastes space.
             let _ = std::fs::remove_file(&own);
             match linked {
                 Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => Ok(false),
@@ -105,7 +104,7 @@ impl Directory {
         Ok(())
     }
 
-    /// Tells faults from now on which names are durable.
+    /// Reports renames and directory syncs to the fault injector.
     pub(crate) fn watch(&self, faults: Arc<Faults>) {
         let _ = self.watched.set(faults);
     }

@@ -1,4 +1,4 @@
-//! What an object store's error means for the caller: missing, full, refused, or away for the moment.
+//! Classifies object store errors: not found, disk full, access denied, or temporarily unavailable.
 
 use eddyline_types::{Error, ErrorKind, SqlState};
 

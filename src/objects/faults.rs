@@ -1,4 +1,4 @@
-//! A store that fails and lies, for tests: what networks, services and power cuts do to requests.
+//! Fault injection for tests: failed requests, lost responses, corrupt data and power loss.
 
 use bytes::Bytes;
 use eddyline_env::{clock, random};
@@ -13,22 +13,21 @@ use std::time::Duration;
 /// What happens to a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// It is answered with an error and does nothing.
+    /// The request fails and has no effect.
     Refused,
-    /// It does what it should and is answered with an error.
+    /// The request takes effect but returns an error.
     Unanswered,
-    /// A part of the bytes arrives, or a part of the list.
+    /// Only part of the data or listing is returned.
     Cut,
-    /// One bit is another one.
     Flipped,
 }
 
-/// Faults in a share of all requests, by a seed.
+/// Injects faults into a fraction of requests, deterministically by seed.
 pub(crate) struct Faults {
     random: Mutex<SmallRng>,
-    /// Of 1000 requests.
+    /// Faults per 1,000 requests.
     share: u32,
-    /// Objects of a local directory whose names a power cut would take.
+    /// Local objects whose directory entries would not survive a power loss.
     volatile: Mutex<BTreeSet<String>>,
 }
 
@@ -37,7 +36,7 @@ impl Faults {
         Faults { random: Mutex::new(random::seeded(seed)), share, volatile: Mutex::default() }
     }
 
-    /// Decides on the next request. It always gives way, so that a test can end its caller at every request.
+    /// Picks the fault of the next request. Always yields, so that a test can cancel the caller at any request.
     pub(crate) async fn next(&self) -> Option<Fault> {
         let (pause, fault) = {
             let mut random = self.random.lock();
@@ -59,7 +58,7 @@ impl Faults {
         fault
     }
 
-    /// Cuts or flips what was read.
+    /// Truncates a response or flips one of its bits.
     pub(crate) fn spoil(&self, fault: Fault, bytes: Bytes) -> Bytes {
         let mut random = self.random.lock();
         match fault {
@@ -93,11 +92,11 @@ impl Faults {
 }
 
 pub(crate) fn failed(what: &str, name: &str) -> Error {
-    Error::unavailable(format!("object \"{name}\": the {what} failed, as a test wants"))
+    Error::unavailable(format!("object \"{name}\": the {what} failed (injected fault)"))
 }
 
 impl super::Objects {
-    /// The same store, where a share (of 1000) of all requests fails or lies. For tests; a seed gives the same faults again if the requests are the same.
+    /// Injects faults into `share` of every 1,000 requests, for tests. The same seed and requests give the same faults.
     pub fn with_faults(mut self, seed: u64, share: u32) -> Self {
         let faults = std::sync::Arc::new(Faults::new(seed, share));
         if let Some(directory) = &self.directory {
@@ -107,7 +106,7 @@ impl super::Objects {
         self
     }
 
-    /// What a power cut does to a local directory: names that were not made durable are gone.
+    /// Simulates a power loss: deletes local objects whose directory entries were not synced.
     pub async fn cut_power(&self) -> Result<()> {
         let Some(faults) = &self.faults else { return Ok(()) };
         for name in faults.take_volatile() {

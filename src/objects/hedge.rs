@@ -1,4 +1,4 @@
-//! Hedged reads: of many requests to a remote store a few take many times as long as the others, and a second one is answered long before them.
+//! Hedged reads: a slow request to a remote store is sent a second time, to cut tail latency.
 
 use eddyline_env::clock;
 use eddyline_types::Result;
@@ -12,16 +12,16 @@ use std::time::Duration;
 /// Bounds of what counts as slow; the second request is made after twice that time.
 const SHORTEST: Duration = Duration::from_millis(5);
 const LONGEST: Duration = Duration::from_secs(10);
-/// One second request for so many reads at most: a store that is slow for everybody does not get more to do.
+/// At most one hedge per this many reads, so that a store that is generally slow gets little extra load.
 const READS_PER_HEDGE: u32 = 20;
 
-/// See the module.
+/// Estimates read latency and decides when to hedge.
 pub(crate) struct Hedge(Mutex<State>);
 
 struct State {
-    /// What 19 of 20 reads are faster than, about.
+    /// Estimated p95 read latency.
     slow: Duration,
-    /// Reads since the last second request.
+    /// Reads since the last hedge.
     reads: u32,
 }
 
@@ -32,7 +32,7 @@ impl Default for Hedge {
 }
 
 impl Hedge {
-    /// Makes a read; when it is slow, a second time. The first success counts, or the last error.
+    /// Runs a read and hedges it if it is slow. Returns the first success, or the last error.
     pub(crate) async fn read<T, F: Future<Output = Result<T>>>(&self, request: impl Fn() -> F) -> Result<T> {
         let started = clock::now();
         let mut first = pin!(request());
@@ -59,7 +59,7 @@ impl Hedge {
         may
     }
 
-    /// Moves the estimate up 19 times as far as down: it rests where 1 of 20 reads is slower.
+    /// Moves the estimate up 19 times as far as down, so that it converges on p95.
     fn learn(&self, took: Duration) {
         let mut state = self.0.lock();
         state.reads = state.reads.saturating_add(1);

@@ -48,12 +48,11 @@ impl fmt::Debug for Objects {
     }
 }
 
-/// What a listing tells of an object.
+/// An entry of a listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ObjectInfo {
     /// Name below the root.
     pub name: String,
-    /// Size in bytes.
     pub size_bytes: u64,
     /// Milliseconds since the Unix epoch, 0 if the store does not tell.
     pub modified_ms: u64,
@@ -113,7 +112,7 @@ impl Objects {
         self.fail("objects.put.done", name)
     }
 
-    // Futures of reads are boxed: otherwise all callers up to the network would have to prove things of deeply nested types.
+    // Read futures are boxed, to keep deeply nested future types out of all callers.
 
     /// Reads a range. A range beyond the end of the object is an error.
     pub async fn get_range(&self, name: &str, range: Range<u64>) -> Result<Bytes> {
@@ -141,7 +140,7 @@ impl Objects {
         Ok(bytes)
     }
 
-    /// Reads ranges of an object of a known size, side by side, from the disk cache if it has them. `again`: what came before was damaged.
+    /// Reads ranges of an object concurrently, through the disk cache. `again` bypasses the cache after a corrupt read.
     pub async fn get_ranges(&self, name: &str, size_bytes: u64, ranges: Vec<Range<u64>>, again: bool) -> Result<Vec<Bytes>> {
         match (&self.directory, &self.faults) {
             (Some(directory), None) if ranges.len() > 1 => {
@@ -248,7 +247,7 @@ impl Objects {
         result
     }
 
-    /// Tries all that the program will ask of the store, with a small object: a wrong key, bucket or right shows here and not hours later.
+    /// Exercises every operation on a small object, so that wrong credentials, buckets or permissions fail at startup.
     pub async fn probe(&self) -> Result<()> {
         let name = format!("probe/{:016x}", eddyline_env::random::next_u64());
         let bytes = Bytes::from_static(b"eddyline");
@@ -256,7 +255,7 @@ impl Objects {
         let (read, listed) = (self.get(&name).await, self.list("probe/").await);
         self.delete(&name).await?;
         if read? != bytes || !listed?.iter().any(|o| o.name == name) {
-            return Err(Error::corruption("the object store does not give back what was put into it"));
+            return Err(Error::corruption("the object store returned different data than was written"));
         }
         Ok(())
     }
@@ -268,7 +267,7 @@ impl Objects {
         }
     }
 
-    /// What a fault leaves of an answer.
+    /// Applies an injected fault to a response.
     fn spoil(&self, fault: Option<Fault>, name: &str, bytes: Bytes) -> Result<Bytes> {
         match (fault, &self.faults) {
             (Some(Fault::Refused | Fault::Unanswered), _) => Err(failed("reading", name)),

@@ -1,5 +1,5 @@
-//! Reads from a local directory. Most are answered from memory by the operating system, and the way through opendal's asynchronous files, some
-//! changes of threads long, costs ten times the read itself. So this takes one, for many ranges of an object.
+//! Reads from a local directory. Most hit the page cache, where the thread switches of opendal's asynchronous files cost ten times the
+//! read itself. This module switches threads once for many ranges of an object.
 
 use crate::failure::map_io;
 use bytes::Bytes;
@@ -53,7 +53,7 @@ pub(crate) async fn read(path: PathBuf, name: &str, ranges: Vec<Range<u64>>) -> 
         read.await.map_err(|e| Error::internal(format!("the task that reads object \"{name}\" ended: {e}")))?;
     read.map_err(|(path, error)| match error.kind() {
         ErrorKind::NotFound => Error::user(SqlState::UNDEFINED_OBJECT, format!("object \"{name}\" does not exist")),
-        ErrorKind::UnexpectedEof => Error::unavailable(format!("object \"{name}\" ends before what was asked for")),
+        ErrorKind::UnexpectedEof => Error::unavailable(format!("object \"{name}\" is shorter than the requested range")),
         _ => map_io("read", &path, error),
     })
 }

@@ -1,4 +1,4 @@
-//! What sources need of a store that is not ours: opening it without touching it, listing one folder.
+//! Read-only access to external stores, for sources: opening without side effects, and listing one folder.
 
 use crate::{ObjectInfo, Objects, observe, url};
 use eddyline_types::Result;

@@ -1,4 +1,4 @@
-//! Stores behind a network: large objects in parts, slow reads twice, a disk in front.
+//! Remote stores: multipart uploads, hedged reads and the disk cache.
 
 use crate::disk_cache::{DiskCache, LEAST};
 use crate::hedge::Hedge;
@@ -15,14 +15,14 @@ use std::time::Duration;
 
 /// Larger objects are written in parts of this size, so that a broken connection costs one part and not all.
 const PART: usize = 8 << 20;
-/// Parts of one object on their way.
+/// Parts of one object in flight.
 const PARTS: usize = 4;
 /// The bandwidth that the timeout of an upload assumes: 1 Mbit/s.
 const SLOW_BYTES_PER_SECOND: usize = 125_000;
-/// That timeout doubles at most so often.
+/// Limit on doublings of the upload timeout.
 const MAX_DOUBLINGS: u32 = 6;
 
-/// See the module.
+/// State that only remote stores have.
 pub(crate) struct Remote {
     pub hedge: Hedge,
     cache: Option<DiskCache>,
@@ -45,12 +45,11 @@ impl Remote {
 }
 
 impl Objects {
-    /// Keeps up to `bytes` of what is read and written in a local folder, also for later processes. Errors: the store is local itself; the folder
-    /// cannot be used.
+    /// Adds a persistent cache of up to `bytes` in a local folder. Fails if the store is local or the folder is unusable.
     pub async fn with_disk_cache(mut self, folder: &Path, bytes: u64) -> Result<Self> {
         let wrong = |what: String| Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("the disk cache {what}"));
         if self.remote.is_none() {
-            return Err(wrong("is for stores behind a network, and this one is not".into()));
+            return Err(wrong("requires a remote object store".into()));
         }
         if bytes < LEAST {
             return Err(wrong(format!("must have at least {} MiB", LEAST >> 20)));
@@ -90,7 +89,7 @@ impl Objects {
         if self.holds(name, bytes).await {
             return Ok(());
         }
-        // Otherwise the store keeps the parts, and their price. If it cannot be told now, the bucket's rules for old uploads do it.
+        // Uploaded parts are billed until aborted. If the abort fails, the bucket's lifecycle rules remove them.
         writer.abort().await.ok();
         Err(failed(error))
     }

@@ -114,7 +114,7 @@ fn install_transport() {
 
 /// Makes sure that HTTPS clients find a TLS provider.
 pub fn install_tls() {
-    // An error says that there is one.
+    // An error means that a provider is already installed.
     let _ = rustls::crypto::ring::default_provider().install_default();
 }
 
@@ -138,7 +138,7 @@ pub fn check_store_host(url: &str) -> Result<()> {
     Ok(())
 }
 
-/// What follows the question mark of a store's URL.
+/// The query parameters of a store URL.
 pub fn url_options(url: &str) -> Result<BTreeMap<String, String>> {
     parse_query(url.split_once('?').map_or("", |(_, query)| query))
 }
@@ -153,7 +153,7 @@ fn parse_query(query: &str) -> Result<BTreeMap<String, String>> {
 }
 
 fn percent_decode(text: &str) -> Result<String> {
-    let bad = || invalid("the object store's URL has a broken percent escape");
+    let bad = || invalid("the object store's URL has an invalid percent escape");
     let bytes = text.as_bytes();
     let mut out = Vec::with_capacity(bytes.len());
     let mut at = 0;

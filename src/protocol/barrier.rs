@@ -31,16 +31,15 @@ pub enum Mutation {
         /// All jobs that end (a cascade ends together).
         jobs: Vec<JobId>,
     },
-    /// Sources stop producing after the barrier (DML goes on).
+    /// Sources stop producing after the barrier; DML continues.
     Pause,
-    /// Sources go on.
+    /// Sources resume.
     Resume,
 }
 
 /// Closes epoch `epoch`: what a stream carried since the barrier `prev` belongs to it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Barrier {
-    /// The domain that it belongs to.
     pub domain: DomainId,
     /// The epoch that ends here.
     pub epoch: Epoch,
@@ -48,7 +47,6 @@ pub struct Barrier {
     pub prev: Epoch,
     /// Raft term of the leader that issued it: fences a deposed one.
     pub term: u64,
-    /// See [`BarrierKind`].
     pub kind: BarrierKind,
     /// Change of the graph, if any.
     pub mutation: Option<Arc<Mutation>>,

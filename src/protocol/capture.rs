@@ -79,7 +79,7 @@ pub fn stream_columns() -> Vec<ColumnDef> {
     columns.map(|(name, data_type)| ColumnDef { nullable: false, ..ColumnDef::new(name, data_type) }).into()
 }
 
-/// Whom a packet is for, and how it is to be applied.
+/// A packet's target table, and how to apply the packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Envelope {
     /// The captured table.
@@ -121,7 +121,7 @@ impl StreamBuilder {
         self.packets.append_value(packet);
     }
 
-    /// The rows so far; it is empty again.
+    /// Takes the rows and resets the builder.
     pub fn finish(&mut self) -> Result<RecordBatch> {
         static SCHEMA: LazyLock<SchemaRef> = LazyLock::new(|| crate::catalog::schema_of(&stream_columns()));
         let columns: Vec<ArrayRef> = vec![
@@ -134,12 +134,12 @@ impl StreamBuilder {
     }
 }
 
-/// How far a source is behind its server.
+/// The replication lag of a source.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct LogStatus {
-    /// Log that is not applied.
+    /// Size of the log that is not applied yet.
     pub lag_bytes: Option<u64>,
-    /// How long the oldest of it has waited.
+    /// Age of the oldest change that is not applied yet.
     pub lag_seconds: f64,
     /// Log that the server keeps for the source.
     pub retained_bytes: Option<u64>,
@@ -149,7 +149,7 @@ pub struct LogStatus {
     pub is_lost: bool,
 }
 
-/// Where a captured table is in its life.
+/// The replication state of a captured table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TablePhase {
     /// It is being copied.
@@ -164,7 +164,6 @@ pub enum TablePhase {
 /// What the catalog shows of a captured table.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TableStatus {
-    /// See [`TablePhase`].
     pub phase: TablePhase,
     /// `schema.table`.
     pub source_table: String,

@@ -10,7 +10,7 @@ use arrow::ipc::writer::StreamWriter;
 use eddyline_types::{Chunk, Error, ObjectId, Result};
 use std::sync::Arc;
 
-/// The column of weights. No column of a plan is called so, and it would do no harm: only its position counts.
+/// Name of the weights column. A clash with a plan's column is harmless, because only its position counts.
 const WEIGHTS: &str = "\u{1}weights";
 
 /// Appends a chunk's bytes.
@@ -48,7 +48,7 @@ pub fn decode(bytes: impl Into<Buffer>) -> Result<Chunk> {
     }
     let mut columns = batch.columns().to_vec();
     let weights = columns.pop().and_then(|c| c.as_any().downcast_ref::<Int64Array>().cloned());
-    let weights = weights.ok_or_else(|| Error::corruption("a node sent weights that are no numbers"))?;
+    let weights = weights.ok_or_else(|| Error::corruption("a node sent non-integer weights"))?;
     let fields = schema.fields()[..columns.len()].to_vec();
     let schema = Arc::new(Schema::new_with_metadata(fields, schema.metadata().clone()));
     let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));

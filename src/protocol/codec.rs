@@ -1,6 +1,6 @@
-//! Bytes of the shared nouns, for the Raft log and snapshots: one version byte, then bincode.
+//! Serialization for the Raft log and snapshots: one version byte, then bincode.
 //!
-//! A struct may get a field: it says [`since`] which version it is there, and what was written before is read with the field's default.
+//! A new field declares its first version with [`since`]; older records are read with the field's default.
 //! A value is written in the oldest version that can hold it (see [`added_in`]), so nodes of the previous release read everything until meta
 //! enables a newer version, which it does when every node's handshake has announced it.
 //!

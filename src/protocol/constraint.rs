@@ -8,16 +8,14 @@ use eddyline_types::vector::Distance;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// What a table demands of its rows beyond NOT NULL. UNIQUE is a property of an index.
+/// A table's constraints other than NOT NULL. UNIQUE is a property of an index.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TableRules {
     /// The primary key's name; `None`: `<table>_pkey`.
     pub key_name: Option<String>,
     /// What an INSERT does with an existing primary key; `None`: what the setting `on_duplicate_key` says.
     pub on_duplicate: Option<OnDuplicate>,
-    /// CHECK constraints.
     pub checks: Vec<CheckConstraint>,
-    /// Foreign keys.
     pub foreign_keys: Vec<ForeignKey>,
 }
 
@@ -30,7 +28,7 @@ pub enum OnDuplicate {
     Ignore,
     /// The values of the new row that are not NULL replace the stored ones.
     UpdateIfNotNull,
-    /// 23505.
+    /// The INSERT fails with SQLSTATE 23505.
     Error,
 }
 
@@ -91,13 +89,10 @@ pub struct ForeignKey {
     pub parent: ObjectId,
     /// The referenced column for each referencing one.
     pub parent_columns: Vec<usize>,
-    /// ON DELETE.
     pub on_delete: ReferentialAction,
-    /// ON UPDATE.
     pub on_update: ReferentialAction,
     /// MATCH FULL: all columns are NULL, or none.
     pub is_match_full: bool,
-    /// When it is checked.
     pub deferral: Deferral,
     /// NOT VALID: rows from before it were not checked.
     pub is_unvalidated: bool,
@@ -183,7 +178,6 @@ impl KeyPart {
 }
 
 impl Index {
-    /// Its keys.
     pub fn keys(&self) -> Vec<IndexKey> {
         if self.details.keys.is_empty() {
             self.columns.iter().copied().map(IndexKey::of_column).collect()

@@ -1,4 +1,4 @@
-//! Who tells whom what: meta decides, the executor (the node's actors) executes.
+//! The control protocol between meta, which coordinates, and the executor, which runs a node's shards.
 //!
 //! Protocol, from meta's side, for one domain:
 //! 1. `build` the shards of its jobs; each loads its state as of the committed epoch and waits for its first barrier.
@@ -35,11 +35,9 @@ pub type Places = BTreeMap<FragmentId, Vec<NodeId>>;
 /// Jobs whose shards are to be created together.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Build {
-    /// The domain.
     pub domain: DomainId,
-    /// Number of the build.
+    /// Identifies this build in later events.
     pub attempt: u64,
-    /// What to build.
     pub jobs: Vec<BuildJob>,
     /// All shards of these jobs, those of other nodes included, and of the fragments that feed them.
     pub places: Places,
@@ -50,7 +48,6 @@ pub struct Build {
 /// A job to be built, with where its state is.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct BuildJob {
-    /// What it runs.
     pub job: Arc<Job>,
     /// Read state at this epoch; `Epoch::ZERO`: the job is new and has none.
     pub state_epoch: Epoch,
@@ -58,7 +55,7 @@ pub struct BuildJob {
     pub generation: u64,
 }
 
-/// What the executor tells meta.
+/// An event that the executor reports to meta.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum ExecutorEvent {
     /// All shards of the barrier's jobs have passed it. What they wrote is readable at that epoch.
@@ -85,19 +82,17 @@ pub enum ExecutorEvent {
         /// To be committed through Raft: new files and the committed epochs of the domain's tables.
         delta: VersionDelta,
     },
-    /// A checkpoint cannot be written at the moment: the object store is away, or full. It is tried again until it is uploaded or its shards are reset; this
-    /// is sent for every attempt.
+    /// A checkpoint upload failed because the object store is unavailable or full. It is retried until it succeeds or its shards are reset, and
+    /// this is sent for every attempt.
     Stalled {
-        /// The domain.
         domain: DomainId,
         /// Echo of the inject call.
         attempt: u64,
-        /// What the store says.
+        /// The object store's error.
         error: Error,
     },
     /// A shard of the domain failed.
     Failed {
-        /// The domain.
         domain: DomainId,
         /// Echo of the inject or build call.
         attempt: u64,
@@ -105,7 +100,6 @@ pub enum ExecutorEvent {
         job: JobId,
         /// Which operator, with a sample of its input.
         operator: String,
-        /// What happened.
         error: Error,
     },
     /// Rows wait in an idle domain: start its barriers again.
@@ -119,7 +113,6 @@ pub enum ExecutorEvent {
     /// An operator of a job that reads other jobs failed. Its shard still passes barriers, so the domain can continue without the job;
     /// nothing that the job writes from now on may be committed. Sent before the next `Collected`. Needs codec version 11.
     OperatorFailed {
-        /// The domain.
         domain: DomainId,
         /// Echo of the inject or build call.
         attempt: u64,
@@ -127,7 +120,6 @@ pub enum ExecutorEvent {
         job: JobId,
         /// Which operator, with a sample of its input.
         operator: String,
-        /// What happened.
         error: Error,
     },
 }
@@ -154,14 +146,14 @@ pub trait Executor: Send + Sync + 'static {
     /// Never waits; answered by events.
     fn inject(&self, attempt: u64, jobs: Arc<[JobId]>, barrier: Barrier);
 
-    /// The jobs were dropped and wait for the barrier that ends them: their shards need not compute any more.
+    /// Cancels the work of dropped jobs, whose shards only wait for their final barrier.
     fn forsake(&self, jobs: &[JobId]);
 
     /// Ends all shards of the jobs (whatever they are doing) and drops their uncommitted writes. Idempotent.
     async fn reset(&self, jobs: Vec<JobId>);
 }
 
-/// The way rows enter tables.
+/// Accepts DML writes to tables.
 #[async_trait]
 pub trait DmlSink: Send + Sync + 'static {
     /// Puts changes into tables, each named once; all end up in one epoch, which is returned. The caller waits for its commit. Several tables must be in one
@@ -169,21 +161,21 @@ pub trait DmlSink: Send + Sync + 'static {
     /// Chunks have the relation's columns without the hidden row id for inserts into tables without a key; deletes carry the stored row, hidden columns included.
     async fn write(&self, changes: Vec<(ObjectId, DmlChanges)>) -> Result<Written>;
 
-    /// Locks for a session, none yet, if the tables' node keeps them; `None`: this process keeps its own.
+    /// An empty lock set for a session, held on the tables' node; `None` if this process manages locks locally.
     fn keeper(&self, _session: i32) -> Option<Box<dyn Keeper>> {
         None
     }
 }
 
-/// Locks of rows that another node keeps. They are given back when it is dropped, and when that node or the way to it is lost: then nothing can be written
-/// under them any more, and the error is 40001.
+/// Row locks held on another node. They are released on drop, or when that node or its connection is lost; later writes under them
+/// fail with SQLSTATE 40001.
 #[async_trait]
 pub trait Keeper: Send + Sync + 'static {
-    /// Names these locks at their node; `None`: there are none yet.
+    /// Identifies this lock set on its node; `None` until a lock is held.
     fn number(&self) -> Option<u64>;
 
-    /// Locks something of a table. `waits`: as long as it takes; else only if all are free. Gives whether they are locked; whatever was
-    /// changed under earlier locks can then be read here.
+    /// Acquires locks and returns whether it did. Without `waits` it gives up if any is taken. On success, all writes of earlier
+    /// holders are readable on this node.
     async fn lock(&mut self, table: ObjectId, lock: LockTarget<'_>, waits: bool) -> Result<bool>;
 
     /// As [`DmlSink::write`], under these locks and others of the same session. Their node holds them until the changes are visible.
@@ -195,13 +187,13 @@ pub trait Keeper: Send + Sync + 'static {
 pub enum LockTarget<'a> {
     /// Rows by their table keys; `None`: all. Also takes [`DEFINITION_LOCK`] in shared mode.
     Rows(Option<&'a BinaryArray>),
-    /// Names that the session has made up, in shared mode.
+    /// Named locks, in shared mode.
     Shared(&'a BinaryArray),
-    /// The same in exclusive mode.
+    /// Named locks, in exclusive mode.
     Exclusive(&'a BinaryArray),
 }
 
-/// The name that all writers of a table share. Whoever has it exclusively has no concurrent writer.
+/// The named lock that all writers of a table hold in shared mode. Holding it exclusively excludes writers.
 pub const DEFINITION_LOCK: &[u8] = b"definition";
 
 /// Which DML statement.
@@ -224,10 +216,9 @@ impl DmlKind {
     }
 }
 
-/// Where changes are: in an epoch that has yet to be committed.
+/// The epoch that holds a write. It is not committed yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Written {
-    /// The epoch.
     pub epoch: Epoch,
     /// The tables' jobs, with the generation that the epoch belongs to.
     pub jobs: Vec<(JobId, u64)>,
@@ -254,16 +245,15 @@ impl DmlChanges {
         DmlChanges { inserts, changes, ..DmlChanges::default() }
     }
 
-    /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         self.inserts.is_empty() && self.changes.is_empty()
     }
 }
 
-/// Figures of running jobs, for the system catalog and the metrics; by job.
+/// Statistics of running jobs, for the system catalog and the metrics.
 pub type JobFigures = BTreeMap<JobId, JobFigure>;
 
-/// Figures of one job.
+/// Runtime statistics of one job.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobFigure {
     /// Rows that entered it.
@@ -274,7 +264,7 @@ pub struct JobFigure {
     pub errors: u64,
     /// Shards that run.
     pub shards: u32,
-    /// Why an endpoint gives it no embeddings at the moment.
+    /// The current error of its embedding endpoint, if any.
     #[serde(deserialize_with = "crate::codec::since::<16, _, _>", serialize_with = "crate::codec::added_in::<16, _, _>")]
     pub outage: Option<String>,
 }

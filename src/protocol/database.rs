@@ -18,7 +18,6 @@ const SEPARATOR: char = '\0';
 pub struct Database {
     /// Its object id for clients.
     pub oid: u32,
-    /// Who owns it.
     pub owner: String,
 }
 
@@ -33,7 +32,7 @@ pub fn split_schema(stored: &str) -> (&str, &str) {
 }
 
 impl Relation {
-    /// Whether it goes with its session.
+    /// Whether it is dropped when its session ends.
     pub fn is_temporary(&self) -> bool {
         split_schema(&self.schema_name).1.starts_with(TEMPORARY)
     }
@@ -68,11 +67,11 @@ impl Catalog {
             |object: &Object| if let Object::Schema(schema) = object { own(schema).map(Object::Schema) } else { Some(object.clone()) };
         seen.grants = self.grants.iter().filter_map(|(on, rights)| Some((object(on)?, rights.clone()))).collect();
         let scope = self.privilege_scope(database);
-        let later = |later: &Later| match &later.schema {
-            Some(schema) => Some(Later { schema: Some(own(schema)?), ..later.clone() }),
-            None => Some(later.clone()).filter(|later| later.database == scope),
+        let project = |entry: &Later| match &entry.schema {
+            Some(schema) => Some(Later { schema: Some(own(schema)?), ..entry.clone() }),
+            None => Some(entry.clone()).filter(|entry| entry.database == scope),
         };
-        seen.later = self.later.iter().filter_map(|(on, rights)| Some((later(on)?, rights.clone()))).collect();
+        seen.later = self.later.iter().filter_map(|(on, rights)| Some((project(on)?, rights.clone()))).collect();
         Arc::new(seen)
     }
 }
@@ -90,7 +89,7 @@ impl CatalogChange {
             CatalogChange::CreateSchema(schema) | CatalogChange::DropSchema(schema) => store(schema),
             CatalogChange::Grant { rights, .. } => rights.iter_mut().for_each(|(object, _)| store_object(object)),
             CatalogChange::SetOwner { object, .. } => store_object(object),
-            CatalogChange::GrantLater { on, .. } => on.iter_mut().flat_map(|later| &mut later.schema).for_each(store),
+            CatalogChange::GrantLater { on, .. } => on.iter_mut().flat_map(|entry| &mut entry.schema).for_each(store),
             // The others name no schema.
             _ => {}
         }

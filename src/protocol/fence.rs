@@ -41,7 +41,7 @@ impl FileWriter {
     }
 }
 
-/// See the module's documentation.
+/// The set of checkpoints and compactions that may still commit files.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fence {
     /// How often it was advanced.

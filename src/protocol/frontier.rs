@@ -1,21 +1,21 @@
-//! Frontiers: how far the results of a job are.
+//! Frontiers: the newest readable and the newest durable epoch of each job.
 
 use eddyline_types::{Epoch, JobId};
 use std::collections::BTreeMap;
 
-/// How far one job is.
+/// The progress of one job.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Frontier {
     /// Newest epoch that all shards have passed: what a SELECT reads.
     pub collected: Epoch,
     /// Newest epoch that survives a crash.
     pub committed: Epoch,
-    /// How often the job's domain was rolled back: a reader that saw more than is left gets 40001 once.
+    /// Number of rollbacks of the job's domain. A reader that saw rolled-back rows gets SQLSTATE 40001 once.
     pub generation: u64,
 }
 
 impl Frontier {
-    /// How long rows have waited to be seen by now, in milliseconds; 0: none do. `newest`: the newest barrier that went out, if the job runs.
+    /// How long pending rows have waited to become visible; 0 if there are none. `newest` is the last injected barrier of a running job.
     pub fn behind_ms(&self, newest: Option<Epoch>, now_ms: u64) -> u64 {
         match newest {
             Some(newest) if newest <= self.collected => 0,
@@ -28,6 +28,5 @@ impl Frontier {
 /// The frontiers of all jobs. Jobs of one domain always have equal frontiers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Frontiers {
-    /// By job.
     pub jobs: BTreeMap<JobId, Frontier>,
 }

@@ -1,4 +1,4 @@
-//! Functions that users define in SQL. A call is replaced by what the function says before anything is planned.
+//! User-defined SQL functions. Calls are inlined before planning.
 
 use arrow::datatypes::DataType;
 use serde::{Deserialize, Serialize};
@@ -8,9 +8,7 @@ use serde::{Deserialize, Serialize};
 pub struct Function {
     /// The name without the arguments.
     pub name: String,
-    /// In order.
     pub arguments: Vec<Argument>,
-    /// What a call gives.
     pub returns: Returns,
     /// A query; `$1` or the name of an argument stands for its value.
     pub body: String,
@@ -21,15 +19,13 @@ pub struct Function {
 /// An argument of a function.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Argument {
-    /// Its name, if it has one.
     pub name: Option<String>,
-    /// Its type.
     pub data_type: DataType,
-    /// SQL text of what it is when it is not given.
+    /// The default value, as SQL.
     pub default: Option<String>,
 }
 
-/// What a function gives.
+/// The RETURNS clause.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Returns {
     /// One value: the first column of the first row, or NULL.
@@ -39,7 +35,7 @@ pub enum Returns {
 }
 
 impl Function {
-    /// Whether it can be called with so many arguments.
+    /// Whether it accepts `count` arguments.
     pub fn takes(&self, count: usize) -> bool {
         let least = self.arguments.iter().take_while(|a| a.default.is_none()).count();
         (least..=self.arguments.len()).contains(&count)

@@ -1,8 +1,8 @@
-//! The nouns that the engines share: what exists, what runs, how an epoch is closed, which files make a version.
+//! The types that the engines share: catalog, plans, barriers, control messages and store versions.
 //!
-//! Reading order: [`catalog`] (what exists) with [`constraint`], [`database`] and [`staging`], [`plan`] (fragments and operators of a job), [`table`] (state tables),
-//! [`barrier`] (how an epoch closes), [`version`] (files of a committed epoch), [`frontier`] (how far a reader may look),
-//! [`control`] (who tells whom what: meta and the executor), [`node`] (the processes of a cluster), [`role`] and [`rights`] (who may do what), [`visibility`] (who may see a job's errors), [`report`] (poison rows), [`codec`] (bytes of all this) and [`chunk_bytes`] (of rows).
+//! Reading order: [`catalog`] with [`constraint`], [`database`] and [`staging`]; [`plan`] (fragments and operators); [`table`] (state tables);
+//! [`barrier`]; [`version`] (committed files); [`frontier`] (readable epochs); [`control`] (between meta and executors); [`node`];
+//! [`role`], [`rights`] and [`visibility`] (access control); [`report`] (rows in error); [`codec`] and [`chunk_bytes`] (serialization).
 //! This crate does no I/O and knows no planner: scalar expressions are opaque bytes here.
 
 pub mod barrier;

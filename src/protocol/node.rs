@@ -1,25 +1,24 @@
-//! Nodes of a cluster: what they do and where they are.
+//! Cluster membership: node roles, addresses and administrative commands.
 
 use eddyline_types::NodeId;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
 
-/// What a process does. It may have several roles.
+/// A role of a process, which may have several.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Role {
-    /// Decides: a member of the Raft group.
+    /// A member of the Raft group.
     Meta,
     /// Runs shards.
     Compute,
-    /// Merges files of the store.
+    /// Compacts SSTs.
     Compactor,
-    /// Answers clients.
+    /// Serves clients.
     Frontend,
 }
 
 impl Role {
-    /// All of them.
     pub const ALL: [Role; 4] = [Role::Meta, Role::Compute, Role::Compactor, Role::Frontend];
 }
 
@@ -39,40 +38,38 @@ impl FromStr for Role {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let found = Role::ALL.into_iter().find(|role| role.to_string() == text.trim());
-        found.ok_or_else(|| format!("there is no role \"{text}\"; the roles are meta, compute, compactor and frontend"))
+        found.ok_or_else(|| format!("unknown role \"{text}\"; the roles are meta, compute, compactor and frontend"))
     }
 }
 
-/// One node, as all others know it.
+/// A node's entry in the replicated member list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeInfo {
     /// Where other nodes reach it.
     pub address: String,
-    /// What it does.
     pub roles: Vec<Role>,
     /// Program version.
     pub version: String,
-    /// Where clients reach it, if it answers any.
+    /// Its address for clients, if it serves any.
     pub client_address: Option<String>,
     /// When its process started, milliseconds since the Unix epoch.
     pub started_ms: u64,
-    /// It is to have no shards, until it starts again.
+    /// No shards are placed on it until it restarts.
     pub is_drained: bool,
 }
 
-/// What an operator wants done with a node.
+/// An administrator's command for one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NodeOrder {
-    /// Other nodes take over its shards; it gets none until it starts again.
+    /// Moves its shards to other nodes; it gets none until it restarts.
     Drain(NodeId),
-    /// It does not belong to the cluster any more.
+    /// Removes it from the cluster.
     Remove(NodeId),
-    /// It leads the meta group from now on.
+    /// Transfers Raft leadership to it.
     Promote(NodeId),
 }
 
 impl NodeInfo {
-    /// Whether it has a role.
     pub fn does(&self, role: Role) -> bool {
         self.roles.contains(&role)
     }

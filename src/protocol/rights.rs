@@ -1,6 +1,6 @@
-//! Rights: who may do what with what is there.
+//! Privileges and access control lists.
 //!
-//! Owners may do everything with what is theirs, superusers with everything. Others may do what GRANT has given to them, to a role that they belong to, or to everybody.
+//! Owners have all privileges on their objects, and superusers on all objects. Other users have those granted to them, to their roles, or to PUBLIC.
 
 use crate::catalog::{DEFAULT_SCHEMA, RelationKind};
 use crate::codec::DATABASE_PRIVILEGES;
@@ -12,10 +12,10 @@ use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Stands for everybody in GRANT; no role has this name.
+/// The grantee PUBLIC. No role has this name.
 pub const EVERYBODY: &str = "public";
 
-/// What rights are on.
+/// An object that privileges are granted on.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Object {
     /// The default database. See [`Catalog::database_object`].
@@ -32,33 +32,30 @@ pub enum Object {
     CreatedDatabase(#[serde(serialize_with = "crate::codec::needs::<17, _, _>")] String),
 }
 
-/// What somebody makes later: ALTER DEFAULT PRIVILEGES.
+/// The future objects that an ALTER DEFAULT PRIVILEGES entry applies to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Later {
-    /// Whose it will be.
+    /// The owner of those objects.
     pub owner: String,
-    /// Where; `None`: in any schema.
+    /// `None` for all schemas.
     pub schema: Option<String>,
-    /// Of what kind.
     pub kind: LaterKind,
     /// The database of an entry without a schema; `None`: the default one. See [`Catalog::privilege_scope`].
     #[serde(deserialize_with = "crate::codec::since::<17, _, _>", serialize_with = "crate::codec::added_in::<17, _, _>")]
     pub database: Option<String>,
 }
 
-/// As ALTER DEFAULT PRIVILEGES tells kinds apart.
+/// The object types of ALTER DEFAULT PRIVILEGES.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum LaterKind {
-    /// All that has rows.
+    /// All relations that have rows.
     Tables,
-    /// Sequences.
     Sequences,
-    /// Functions.
     Functions,
 }
 
 impl LaterKind {
-    /// `None`: nobody has rights on such relations but their owners.
+    /// `None` if no privileges apply to the kind.
     fn of(kind: RelationKind) -> Option<Self> {
         match kind {
             RelationKind::Table | RelationKind::View | RelationKind::MaterializedView | RelationKind::Source => Some(LaterKind::Tables),
@@ -68,7 +65,7 @@ impl LaterKind {
         }
     }
 
-    /// The rights that there are on them.
+    /// The privileges that apply to this type.
     pub fn rights(self) -> &'static [Right] {
         match self {
             LaterKind::Tables => RelationKind::Table.rights(),
@@ -88,7 +85,7 @@ impl LaterKind {
 }
 
 impl Later {
-    /// What is changed when nobody has changed it before: all rights for any schema, but further ones for a certain one.
+    /// The entry's initial ACL: the built-in defaults for a global entry, and empty for a per-schema one, which only adds privileges.
     pub fn before(&self) -> Rights {
         match (self.kind, &self.schema) {
             (LaterKind::Functions, None) => Rights::to_everybody(&[Right::Execute]),
@@ -97,7 +94,7 @@ impl Later {
     }
 }
 
-/// One thing that may be done. What cannot be given is the owner's: ALTER, DROP, GRANT.
+/// A grantable privilege. ALTER, DROP and GRANT are reserved for the owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub enum Right {
@@ -113,7 +110,6 @@ pub enum Right {
 }
 
 impl Right {
-    /// All of them.
     pub const ALL: [Right; 9] = [
         Right::Select,
         Right::Insert,
@@ -126,7 +122,7 @@ impl Right {
         Right::Temporary,
     ];
 
-    /// As GRANT says it.
+    /// Its keyword in GRANT.
     pub fn name(self) -> &'static str {
         match self {
             Right::Select => "SELECT",
@@ -157,7 +153,7 @@ impl Right {
     }
 }
 
-/// Who may do what with one object, besides its owner.
+/// The privileges granted on one object, apart from its owner's.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rights {
     /// By role, or [`EVERYBODY`].
@@ -184,7 +180,7 @@ impl Rights {
 }
 
 impl Catalog {
-    /// Whether a user may do everything. While nobody has a password everybody can say that he is `root`: whom the catalog does not know is as good.
+    /// While authentication is off, any client can log in as `root`, so unknown users count as superusers too.
     pub fn is_superuser(&self, user: &str) -> bool {
         user == ROOT || self.roles.get(user).map_or(!self.asks_for_passwords(), |role| !role.is_ordinary)
     }
@@ -227,7 +223,7 @@ impl Catalog {
         all
     }
 
-    /// Whose it is; `None`: there is no such object.
+    /// `None` if the object does not exist.
     pub fn owner_of(&self, object: &Object) -> Option<&str> {
         match object {
             Object::Database => Some(ROOT),
@@ -240,7 +236,7 @@ impl Catalog {
         }
     }
 
-    /// The rights that there are on an object.
+    /// The privileges that apply to an object.
     pub fn rights_on(&self, object: &Object) -> &'static [Right] {
         match object {
             Object::Database | Object::CreatedDatabase(_) => &[Right::Create, Right::Connect, Right::Temporary],
@@ -250,7 +246,7 @@ impl Catalog {
         }
     }
 
-    /// Who may do what with an object: as GRANT and REVOKE left it, or as it is before them.
+    /// An object's ACL, or the built-in default if GRANT and REVOKE have not changed it.
     pub fn rights(&self, object: &Object) -> Cow<'_, Rights> {
         if let Some(rights) = self.grants.get(object) {
             return Cow::Borrowed(rights);
@@ -263,7 +259,7 @@ impl Catalog {
         })
     }
 
-    /// The rights on a relation that was just made, if its owner has said what they are to be.
+    /// The ACL of a new relation, if its owner has default privileges for it.
     pub fn rights_of_new(&self, relation: &Relation) -> Option<Rights> {
         let kind = LaterKind::of(relation.kind)?;
         let database = self.privilege_scope(split_schema(&relation.schema_name).0);
@@ -280,17 +276,17 @@ impl Catalog {
         Some(rights)
     }
 
-    /// Whether an object is a user's, or a role's that he belongs to; superusers own everything.
+    /// Whether the user or one of the user's roles owns an object. Always true for superusers.
     pub fn owns(&self, user: &str, object: &Object) -> bool {
         self.is_superuser(user) || self.owner_of(object).is_some_and(|owner| owner == user || self.roles_of(user).contains(owner))
     }
 
-    /// Whether a user may do something with an object.
+    /// Whether a user has a privilege on an object.
     pub fn may(&self, user: &str, right: Right, object: &Object) -> bool {
         if self.owns(user, object) {
             return true;
         }
-        // Who may insert rows may number them.
+        // INSERT on a table implies USAGE on the sequences that it owns.
         if let (Right::Usage, Some(table)) = (right, self.numbered_by(object))
             && self.may(user, Right::Insert, &Object::Relation(table))
         {
@@ -300,7 +296,7 @@ impl Catalog {
         rights.given.iter().any(|(role, given)| given.contains(&right) && (role == EVERYBODY || roles.contains(role.as_str())))
     }
 
-    /// Whether a user's rows may take numbers from a sequence that a DEFAULT of a table names: the user or the table's owner may call `nextval`.
+    /// Whether a user's inserts may use a sequence in a column DEFAULT: the user or the table's owner must be allowed to call `nextval`.
     pub fn may_number(&self, user: &str, table: ObjectId, sequence: ObjectId) -> bool {
         let owner = self.relations.get(&table).map(|table| self.acting_owner(table));
         let may_use =
@@ -308,13 +304,13 @@ impl Catalog {
         may_use(user) || owner.is_some_and(may_use)
     }
 
-    /// The table whose column takes its numbers from a sequence.
+    /// The table that owns a sequence.
     fn numbered_by(&self, object: &Object) -> Option<ObjectId> {
         let Object::Relation(id) = object else { return None };
         self.relations.get(id)?.sequence.as_ref()?.owner.as_ref().map(|(table, _)| *table)
     }
 
-    /// Forgets rights on what is not there any more.
+    /// Removes the ACLs of dropped objects.
     pub fn forget_rights(&mut self) {
         let gone: Vec<Object> = self.grants.keys().filter(|object| self.owner_of(object).is_none()).cloned().collect();
         gone.iter().for_each(|object| drop(self.grants.remove(object)));
@@ -351,7 +347,7 @@ mod tests {
         assert!(!catalog.may("ann", Right::Create, &schema) && !catalog.may("bob", Right::Usage, &schema));
         catalog.schema_owners.insert("s".into(), "team".into());
         assert!(catalog.owns("ann", &schema) && catalog.may("ann", Right::Create, &schema) && !catalog.owns("bob", &schema));
-        // What everybody has at first can be taken away.
+        // The default privileges of PUBLIC can be revoked.
         assert!(catalog.may("bob", Right::Connect, &Object::Database) && !catalog.may("bob", Right::Create, &Object::Database));
         let mut rights = catalog.rights(&Object::Database).into_owned();
         rights.change(EVERYBODY, &[Right::Connect], false);

@@ -1,45 +1,40 @@
-//! Sequences: where the numbers of SERIAL and identity columns come from.
+//! Sequences, which also back SERIAL and identity columns.
 
 use arrow::datatypes::DataType;
 use eddyline_types::ObjectId;
 use serde::{Deserialize, Serialize};
 
-/// A row of numbers, and how far it was handed out. Front ends take whole blocks; what one has not used when it ends is skipped.
+/// A sequence's definition and allocation state. Frontends allocate blocks; values that are unused when a frontend stops are skipped.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sequence {
     /// Int16, Int32 or Int64.
     pub data_type: DataType,
-    /// The first number.
     pub start: i64,
-    /// From one number to the next; not 0.
+    /// Never 0.
     pub increment: i64,
-    /// The smallest number.
     pub min: i64,
-    /// The largest number.
     pub max: i64,
-    /// Numbers that a front end takes at a time, at least.
+    /// Minimum number of values that a frontend allocates at a time.
     pub cache: i64,
-    /// After the last number comes the first again.
+    /// CYCLE.
     pub cycles: bool,
-    /// The first number that nobody took; `None`: all were taken.
+    /// The first unallocated value; `None` if the sequence is exhausted.
     pub next: Option<i64>,
-    /// Whether a number was ever taken.
+    /// Whether a value was ever allocated.
     pub is_called: bool,
     /// The table and column that it belongs to: it is dropped with the table.
     pub owner: Option<(ObjectId, String)>,
 }
 
-/// Numbers that belong to whoever took them: `first`, `first + increment`, and so on.
+/// An allocated range of values: `first`, `first + increment`, and so on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Block {
-    /// The first.
     pub first: i64,
-    /// How many.
     pub count: u64,
 }
 
 impl Sequence {
-    /// Takes up to `count` numbers; `None`: there is none left.
+    /// Allocates up to `count` values; `None` if the sequence is exhausted.
     pub fn take(&mut self, count: u64) -> Option<Block> {
         let first = self.next?;
         let (from, step) = (i128::from(first), i128::from(self.increment));
@@ -55,7 +50,7 @@ impl Sequence {
         Some(Block { first, count: count as u64 })
     }
 
-    /// The next number is `value`, or the one after it.
+    /// As `setval`: the next value is `value` or, if `is_called`, the one after it.
     pub fn set(&mut self, value: i64, is_called: bool) {
         (self.next, self.is_called) = (Some(value), false);
         if is_called {

@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 /// How the names of reserved columns begin.
 const RESERVED: &str = "........reserved.";
 
-/// Whose a staged relation is.
+/// The transaction that owns a staged relation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Staging {
     /// The session's node, which discards it at its next start.
     pub node: NodeId,
-    /// Random.
+    /// A random ID.
     pub transaction: u64,
     /// Uncommitted secrets that its connector needs.
     pub secrets: BTreeMap<String, Secret>,

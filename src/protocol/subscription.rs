@@ -1,4 +1,4 @@
-//! Change feeds in the catalog: whose past is kept for those who follow it, and how far named cursors are.
+//! Change feeds in the catalog: retention of changes, and the positions of named cursors.
 
 use crate::catalog::Catalog;
 use crate::codec::{added_in, since};
@@ -6,7 +6,7 @@ use eddyline_types::{Epoch, ObjectId, TableId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// How long the changes of a relation are kept after somebody has followed it, milliseconds: who was away for less goes on where it was.
+/// How long changes are retained after a feed was last read. A client that reconnects within this time resumes at its position.
 pub const FOLLOWED_MS: u64 = 10 * 60 * 1000;
 
 /// From this codec version on, a subscription retains changes from the command that creates it, and its cursors can stop inside a commit.
@@ -19,7 +19,7 @@ pub struct Subscription {
     pub of: ObjectId,
     /// How long its changes are kept, milliseconds.
     pub retention_ms: u64,
-    /// By the name of each cursor: its reader has all changes up to this epoch.
+    /// The last fully acknowledged epoch, by cursor name.
     pub cursors: BTreeMap<String, Epoch>,
     /// The relation's newest commit when the subscription was created; zero if an earlier release created it.
     #[serde(deserialize_with = "since::<17, _, _>", serialize_with = "added_in::<17, _, _>")]
@@ -34,7 +34,7 @@ pub struct Subscription {
 pub struct Position {
     /// All commits up to this epoch come before it.
     pub epoch: Epoch,
-    /// So many rows of the next commit come before it too.
+    /// Number of rows of the next commit that come before it.
     pub rows: u64,
 }
 
@@ -53,7 +53,7 @@ impl Subscription {
 }
 
 impl Catalog {
-    /// The tables whose changes are kept for somebody, and the epochs up to which each may be forgotten.
+    /// The tables whose changes are retained for feeds, each with the epoch up to which they may be discarded.
     pub fn kept_changes(&self, now_ms: u64) -> BTreeMap<TableId, Epoch> {
         let subscriptions = self.relations.values().filter_map(|r| r.subscription.as_ref()).map(|s| (s.of, s.retention_ms));
         let followed = self.followed.iter().filter(|(_, until_ms)| **until_ms > now_ms).map(|(of, _)| (*of, FOLLOWED_MS));

@@ -30,7 +30,7 @@ pub struct TableDesc {
     pub id: TableId,
     /// The job that writes it.
     pub job: JobId,
-    /// For people: `page_visits_agg_3.state`.
+    /// For display: `page_visits_agg_3.state`.
     pub name: String,
     /// Schema of the stored rows (all columns, keys included).
     pub schema: SchemaRef,

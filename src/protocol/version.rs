@@ -11,13 +11,11 @@ use std::sync::Arc;
 pub struct SstInfo {
     /// Unique object name below the store's root; never overwritten.
     pub object: String,
-    /// Size of the object.
     pub size_bytes: u64,
     /// Rows of all tables, tombstones and old versions included.
     pub rows: u64,
     /// Rows that are tombstones or were superseded when written (an estimate for the picker).
     pub tombstones: u64,
-    /// Tables inside.
     pub tables: Vec<SstTable>,
     /// Smallest and largest epoch inside.
     pub epochs: (Epoch, Epoch),
@@ -26,13 +24,10 @@ pub struct SstInfo {
 /// The part of an SST that belongs to one table.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SstTable {
-    /// Which table.
     pub table: TableId,
     /// First key (vnode and memcomparable key).
     pub first_key: Vec<u8>,
-    /// Last key.
     pub last_key: Vec<u8>,
-    /// Rows.
     pub rows: u64,
 }
 
@@ -63,7 +58,7 @@ pub struct Version {
     pub committed: BTreeMap<TableId, Epoch>,
     /// Tables that were dropped and may still have rows in files.
     pub dropped: Vec<TableId>,
-    /// The first epoch at which each table can be read, of those whose past is kept.
+    /// The oldest readable epoch of each table that retains history.
     #[serde(deserialize_with = "crate::codec::since::<5, _, _>")]
     pub history: BTreeMap<TableId, Epoch>,
     /// Which files commits may still add.
@@ -75,7 +70,7 @@ pub struct Version {
 }
 
 impl SstInfo {
-    /// Disowns the rows of some tables; returns whether others are left.
+    /// Removes some tables from the file's metadata. Returns whether others are left.
     fn exclude(&mut self, tables: &[TableId]) -> bool {
         self.tables.retain(|part| !tables.contains(&part.table));
         self.rows = self.tables.iter().map(|part| part.rows).sum();
@@ -161,7 +156,6 @@ impl Version {
         Some(next)
     }
 
-    /// All files.
     pub fn files(&self) -> impl Iterator<Item = &Arc<SstInfo>> {
         self.levels.iter().flatten()
     }

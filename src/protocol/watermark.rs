@@ -20,7 +20,7 @@ pub struct Watermark {
     pub origin: u32,
     /// The minimum over all inputs: the promise.
     pub low: i64,
-    /// The minimum over those that are neither idle nor ended, and who has it.
+    /// The minimum over inputs that are neither idle nor ended, and the input that has it.
     pub active: Option<(i64, WatermarkHolder)>,
     /// The highest time that any has reached.
     pub high: i64,
@@ -71,7 +71,7 @@ impl Watermark {
         }
     }
 
-    /// How far time is if idle inputs hold nobody back. Their later rows may be below it.
+    /// The watermark if idle inputs are ignored. Their later rows may be below it.
     pub fn without_idle(&self) -> i64 {
         match &self.active {
             Some((time, _)) => *time,
@@ -105,9 +105,7 @@ pub struct ReadProgress {
 /// One watermark of one shard, for the catalog and the metrics.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WatermarkStatus {
-    /// Which.
     pub label: WatermarkLabel,
-    /// Its value.
     pub time: i64,
     /// `None`: all inputs are idle or have ended.
     pub holder: Option<WatermarkHolder>,

@@ -1,7 +1,7 @@
 //! One connection: a task that reads frames, a task that writes them, calls and streams in between.
 //!
-//! The reader never waits for anything but the socket, so that credits and answers always get through; the writer gives up on a
-//! peer that takes no bytes for [`WRITE_TIMEOUT`]. Each side says at least every [`ALIVE_INTERVAL`] that it is there: one that is silent for [`SILENCE`] is gone.
+//! The reader blocks only on the socket, so credits and responses always get through. The writer fails if the peer accepts no bytes for
+//! [`WRITE_TIMEOUT`]. Each side sends a frame at least every [`ALIVE_INTERVAL`], and closes the connection after [`SILENCE`] without one.
 
 use crate::frame::{Frame, FrameKind, MAX_FRAME_BYTES, protocol_error};
 use crate::handshake::{HANDSHAKE_TIMEOUT, Hello, greet};
@@ -22,26 +22,26 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
-/// Frames that may wait for the socket.
+/// Capacity of the send queue.
 const QUEUE: usize = 256;
-/// Calls of the other side that are worked on at once; more are refused.
+/// Limit on concurrent incoming calls; more are rejected.
 pub const MAX_CALLS: usize = 4096;
-/// A larger frame would end the connection, and with it what others do over it.
+/// A larger frame would close the connection for all its users.
 const MOST_IN_CALL: usize = MAX_FRAME_BYTES - 4096;
 /// Streams that the other side may have open.
 pub const MAX_STREAMS: usize = 16_384;
-/// A peer that takes nothing for so long is given up.
+/// The connection fails if a write blocks for this long.
 pub const WRITE_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 20 });
 
-/// How long a side is silent at most.
+/// An idle side sends a heartbeat at this interval.
 pub const ALIVE_INTERVAL: Duration = Duration::from_millis(400);
-/// After so long without a byte the other side, or the way to it, is taken for gone.
+/// The connection fails if nothing is received for this long.
 pub const SILENCE: Duration = Duration::from_secs(2);
 
-/// Answers what the other side asks.
+/// Serves incoming calls and streams.
 ///
 /// # Contract
-/// Calls and streams run concurrently and in no order. A handler that takes long is its own problem: the caller has a deadline.
+/// Calls and streams run concurrently and in any order. Handlers have no timeout; the caller has a deadline.
 #[async_trait]
 pub trait Handler: Send + Sync + 'static {
     /// Called after the handshake; an error ends the connection.
@@ -89,7 +89,7 @@ struct Entry {
 }
 
 impl Connection {
-    /// Shakes hands over a socket and starts the two tasks. `connected`: this side opened the socket.
+    /// Performs the handshake and starts the reader and writer tasks. `connected`: this side opened the socket.
     pub async fn start<T>(socket: T, own: &Hello, connected: bool, handler: Arc<dyn Handler>) -> Result<Self>
     where
         T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -114,7 +114,7 @@ impl Connection {
         Ok(this)
     }
 
-    /// Who is on the other side.
+    /// The peer's handshake message.
     pub fn other(&self) -> &Hello {
         &self.inner.other
     }
@@ -134,10 +134,10 @@ impl Connection {
         }
     }
 
-    /// Asks and waits for the answer, at most `wait`. An error of kind `Unavailable` may mean that the other side did it all the same.
+    /// Sends a request and waits at most `wait` for the response. After an `Unavailable` error the request may still have been executed.
     pub async fn call(&self, method: u32, payload: Bytes, wait: Duration) -> Result<Bytes> {
         if payload.len() > MOST_IN_CALL {
-            return Err(Error::internal(format!("a call of {} bytes; a stream takes more", payload.len())));
+            return Err(Error::internal(format!("RPC request of {} bytes is too large", payload.len())));
         }
         let (sender, answer) = oneshot::channel();
         let id = self.register(|table, id| {
@@ -167,11 +167,11 @@ impl Connection {
         let mut frame = Frame::new(FrameKind::Open, id, opening);
         frame.method = method;
         let sent = clock::timeout(wait, self.inner.out.send(frame)).await;
-        sent.ok_or_else(|| Error::unavailable("a node takes no more frames"))?.map_err(|_| gone())?;
+        sent.ok_or_else(|| Error::unavailable("timed out opening a stream to a node"))?.map_err(|_| gone())?;
         Ok(Stream { id, shared, out: self.inner.out.clone(), inbox, closed: false, codec: self.inner.other.common_codec() })
     }
 
-    /// Ends it; everybody who waits gets an error.
+    /// Closes the connection and fails all pending calls and streams.
     pub fn close(&self) {
         self.finish(gone());
     }
@@ -275,7 +275,7 @@ impl Connection {
             FrameKind::Alive => Ok(()),
             FrameKind::Call => self.serve_call(frame),
             FrameKind::Answer => {
-                // A late answer to a call that was given up is dropped.
+                // A response that arrives after its call timed out is dropped.
                 if let Some(call) = self.inner.table.lock().calls.remove(&frame.stream) {
                     let _ = call.send(Ok(frame.payload));
                 }
@@ -320,7 +320,7 @@ impl Connection {
                         entry.inbox = None;
                     }
                 } else if let Some(entry) = table.streams.remove(&frame.stream) {
-                    // Who served it is done with it: nobody reads what we would send.
+                    // The handler has returned, so further messages would not be read.
                     entry.shared.credit.close();
                 }
                 Ok(())
@@ -337,13 +337,13 @@ impl Connection {
         let id = frame.stream;
         let Ok(permit) = self.inner.calls.clone().try_acquire_owned() else {
             let busy = Frame::failure(id, &Error::unavailable("the node is busy"));
-            return self.inner.out.try_send(busy).map_err(|_| Error::unavailable("a node asks more than it takes answers"));
+            return self.inner.out.try_send(busy).map_err(|_| Error::unavailable("a node is not reading its responses"));
         };
         let this = self.clone();
         spawn::task("rpc-call", async move {
             let answer = match this.inner.handler.call(frame.method, frame.payload).await {
                 Ok(payload) if payload.len() > MOST_IN_CALL => {
-                    Frame::failure(id, &Error::internal(format!("an answer of {} bytes; a stream takes more", payload.len())))
+                    Frame::failure(id, &Error::internal(format!("RPC response of {} bytes is too large", payload.len())))
                 }
                 Ok(payload) => Frame::new(FrameKind::Answer, id, payload),
                 Err(error) => Frame::failure(id, &error),
@@ -362,8 +362,8 @@ impl Connection {
         {
             let mut table = self.inner.table.lock();
             if table.streams.len() >= MAX_STREAMS {
-                let busy = Frame::failure(id, &Error::unavailable("the node serves as many streams as it can"));
-                return self.inner.out.try_send(busy).map_err(|_| Error::unavailable("a node asks more than it takes answers"));
+                let busy = Frame::failure(id, &Error::unavailable("the node has too many open streams"));
+                return self.inner.out.try_send(busy).map_err(|_| Error::unavailable("a node is not reading its responses"));
             }
             if table.streams.insert(id, Entry { shared: shared.clone(), inbox: Some(sender) }).is_some() {
                 return Err(protocol_error("a stream number twice"));

@@ -8,7 +8,6 @@ use tokio_util::codec::LengthDelimitedCodec;
 /// Longest frame. Snapshots and chunks are cut below it.
 pub const MAX_FRAME_BYTES: usize = 16 << 20;
 
-/// What a frame is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 #[repr(i32)]
 pub enum FrameKind {
@@ -16,7 +15,7 @@ pub enum FrameKind {
     Unknown = 0,
     /// A request; answered by `Answer` or `Failure` with the same stream number.
     Call = 1,
-    /// The answer of a call.
+    /// The response to a call.
     Answer = 2,
     /// The error of a call, or the abnormal end of a stream.
     Failure = 3,
@@ -26,13 +25,12 @@ pub enum FrameKind {
     Data = 5,
     /// The receiver of a stream has consumed so many bytes.
     Credit = 6,
-    /// The sender of a stream has no more.
+    /// The sender has closed its direction of a stream.
     Close = 7,
-    /// Says that the sender is there, when it has nothing else to say.
+    /// Sent on an idle connection.
     Alive = 8,
 }
 
-/// One frame.
 #[derive(Clone, PartialEq, Message)]
 pub struct Frame {
     /// Number of the call or stream; odd ones are opened by the side that connected, even ones by the other.
@@ -41,13 +39,12 @@ pub struct Frame {
     /// See [`FrameKind`].
     #[prost(enumeration = "FrameKind", tag = "2")]
     pub kind: i32,
-    /// Of `Call` and `Open`: what for. Numbers belong to the users of this crate.
+    /// The method of a `Call` or `Open`. Users of this crate assign the numbers.
     #[prost(uint32, tag = "3")]
     pub method: u32,
-    /// Of `Credit`: bytes.
+    /// The bytes that a `Credit` grants.
     #[prost(uint32, tag = "4")]
     pub credit: u32,
-    /// The rest.
     #[prost(bytes = "bytes", tag = "5")]
     pub payload: Bytes,
 }
@@ -85,12 +82,12 @@ impl Frame {
     }
 }
 
-/// How frames are told apart in the byte stream.
+/// The length-delimited framing.
 pub fn codec() -> LengthDelimitedCodec {
     LengthDelimitedCodec::builder().max_frame_length(MAX_FRAME_BYTES).new_codec()
 }
 
-/// The other side breaks the protocol.
+/// The error for a protocol violation by the peer.
 pub fn protocol_error(what: impl std::fmt::Display) -> Error {
     Error::new(ErrorKind::Unavailable, SqlState::PROTOCOL_VIOLATION, format!("a node sent {what}"))
 }

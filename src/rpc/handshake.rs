@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
-/// Version of all that nodes say to each other.
+/// The version of the RPC protocol.
 pub const PROTOCOL_VERSION: u32 = 1;
 /// The oldest version that is understood: that of the release before this one.
 pub const OLDEST_VERSION: u32 = 1;
@@ -22,23 +22,23 @@ const UNANNOUNCED_CODEC: u8 = 10;
 const MAGIC: u32 = 0xEDD1_11E5;
 /// Longest wait for the other side's first frame.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// A first frame is small: garbage shall not make us allocate.
+/// Limits what invalid input can make the handshake allocate.
 const MAX_HELLO_BYTES: usize = 4096;
 
-/// How a node introduces itself.
+/// The handshake message.
 #[derive(Clone, PartialEq, Message)]
 pub struct Hello {
     #[prost(fixed32, tag = "1")]
     magic: u32,
     #[prost(uint32, tag = "2")]
     version: u32,
-    /// Name of the cluster: nodes of different ones do not talk. Empty: it is not known yet.
+    /// Peers must be in the same cluster. Empty if it is not known yet.
     #[prost(string, tag = "3")]
     pub cluster: String,
-    /// Number of the node; 0: it has none yet.
+    /// The sender's node ID; 0 if it has none yet.
     #[prost(uint64, tag = "4")]
     pub node: u64,
-    /// The node that is to be there; 0: any. An address may have gone to another one.
+    /// The expected peer, because addresses can be reused; 0 accepts any.
     #[prost(uint64, tag = "5")]
     pub wanted: u64,
     /// The oldest version that the node understands.
@@ -50,7 +50,7 @@ pub struct Hello {
 }
 
 impl Hello {
-    /// This program's introduction.
+    /// A handshake message with this release's versions.
     pub fn new(cluster: impl Into<String>, node: u64) -> Self {
         Hello {
             magic: MAGIC,
@@ -68,13 +68,13 @@ impl Hello {
         self.codec.map_or(UNANNOUNCED_CODEC, |codec| codec.min(CODEC_VERSION.into()) as u8)
     }
 
-    /// The same to one node and no other.
+    /// Accepts only the node `wanted` as the peer.
     pub fn to(self, wanted: u64) -> Self {
         Hello { wanted, ..self }
     }
 }
 
-/// This node, as others meet it: what it says of itself, and the way to them.
+/// This node's handshake message and transport.
 #[derive(Clone, Debug)]
 pub struct Local {
     pub(crate) hello: Hello,
@@ -87,7 +87,7 @@ impl Local {
         Local { hello, transport }
     }
 
-    /// The same to one node and no other.
+    /// Accepts only the node `wanted` as the peer.
     pub fn to(self, wanted: u64) -> Self {
         Local { hello: self.hello.to(wanted), ..self }
     }
@@ -99,7 +99,7 @@ impl From<Hello> for Local {
     }
 }
 
-/// Exchanges introductions; returns the framed socket and who is there.
+/// Performs the handshake. Returns the framed socket and the peer's message.
 pub async fn greet<T>(socket: T, own: &Hello, timeout: Duration) -> Result<(Framed<T, LengthDelimitedCodec>, Hello)>
 where
     T: AsyncRead + AsyncWrite + Unpin,
@@ -107,36 +107,38 @@ where
     let work = async {
         let small = LengthDelimitedCodec::builder().max_frame_length(MAX_HELLO_BYTES).new_codec();
         let mut framed = Framed::new(socket, small);
-        let lost = |e: std::io::Error| Error::unavailable(format!("a node hung up during the handshake: {e}"));
+        let lost = |e: std::io::Error| Error::unavailable(format!("a node disconnected during the handshake: {e}"));
         framed.send(Bytes::from(own.encode_to_vec())).await.map_err(lost)?;
         let bytes =
-            framed.next().await.ok_or_else(|| Error::unavailable("a node hung up during the handshake"))?.map_err(|e| match e.kind() {
-                std::io::ErrorKind::InvalidData => protocol_error("something that is no handshake"),
-                _ => lost(e),
+            framed.next().await.ok_or_else(|| Error::unavailable("a node disconnected during the handshake"))?.map_err(|e| {
+                match e.kind() {
+                    std::io::ErrorKind::InvalidData => protocol_error("an invalid handshake"),
+                    _ => lost(e),
+                }
             })?;
-        let other = Hello::decode(bytes.freeze()).map_err(|_| protocol_error("something that is no handshake"))?;
+        let other = Hello::decode(bytes.freeze()).map_err(|_| protocol_error("an invalid handshake"))?;
         check(own, &other)?;
-        // The other side may have sent frames right behind its introduction: keep what is buffered.
+        // Keep the read buffer: the peer may have sent frames right after its handshake.
         let framed = framed.map_codec(|_| codec());
         Ok((framed, other))
     };
-    clock::timeout(timeout, work).await.unwrap_or_else(|| Err(Error::unavailable("a node did not introduce itself in time")))
+    clock::timeout(timeout, work).await.unwrap_or_else(|| Err(Error::unavailable("handshake with a node timed out")))
 }
 
 fn check(own: &Hello, other: &Hello) -> Result<()> {
     if other.magic != MAGIC {
-        return Err(protocol_error("something that is no handshake"));
+        return Err(protocol_error("an invalid handshake"));
     }
     if other.version < OLDEST_VERSION || other.oldest > PROTOCOL_VERSION {
         return Err(Error::unavailable(format!(
             "node {} speaks version {} of the protocol, this one version {PROTOCOL_VERSION}",
             other.node, other.version
         ))
-        .with_hint("Nodes understand those of the release before theirs: update one release after the other."));
+        .with_hint("Nodes are compatible with the previous release only. Upgrade one release at a time."));
     }
     for (wanted, there) in [(other.wanted, own.node), (own.wanted, other.node)] {
         if wanted != 0 && wanted != there {
-            return Err(Error::unavailable(format!("node {wanted} was called, and node {there} is at its address")));
+            return Err(Error::unavailable(format!("expected node {wanted}, but node {there} is at its address")));
         }
     }
     if other.cluster != own.cluster && !other.cluster.is_empty() && !own.cluster.is_empty() {

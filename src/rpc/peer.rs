@@ -1,4 +1,4 @@
-//! The way to one node: connects when needed, keeps the connection, gives it up when it breaks or falls silent.
+//! A client for one node: connects on demand, reuses the connection, and reconnects after a failure.
 
 use crate::connection::{Connection, Handler};
 use crate::handshake::{HANDSHAKE_TIMEOUT, Local};
@@ -26,7 +26,7 @@ struct Inner {
 }
 
 impl Peer {
-    /// Nothing is connected yet. `handler` answers what the other side asks over this connection.
+    /// Does not connect yet. `handler` serves the peer's calls on this connection.
     pub fn new(address: impl Into<String>, own: impl Into<Local>, handler: Arc<dyn Handler>) -> Self {
         Peer { inner: Arc::new(Inner { address: address.into(), own: own.into(), handler, connection: Mutex::new(None) }) }
     }
@@ -41,7 +41,7 @@ impl Peer {
         let (Local { hello, transport }, handler) = (&self.inner.own, self.inner.handler.clone());
         let socket = clock::timeout(CONNECT_TIMEOUT, transport.network.connect(&self.inner.address))
             .await
-            .ok_or_else(|| away(&"no answer in time"))?
+            .ok_or_else(|| away(&"timed out"))?
             .map_err(|e| away(&e))?;
         let connection = match &transport.tls {
             None => Connection::start(socket, hello, true, handler).await?,
@@ -54,7 +54,7 @@ impl Peer {
         Ok(connection)
     }
 
-    /// Calls over the connection. After a deadline the connection is given up, so that the next call makes a new one.
+    /// Makes a call. A timeout closes the connection, so that the next call reconnects.
     pub async fn call(&self, method: u32, payload: Bytes, wait: Duration) -> Result<Bytes> {
         let started = clock::now();
         let connection = clock::timeout(wait, self.connection())
@@ -67,7 +67,6 @@ impl Peer {
         result
     }
 
-    /// Where it is.
     pub fn address(&self) -> &str {
         &self.inner.address
     }

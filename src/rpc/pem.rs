@@ -9,19 +9,18 @@ use std::path::Path;
 
 const CONFIG_FILE_ERROR: SqlState = SqlState("F0000");
 
-/// A certificate, with those between it and its authority behind it.
+/// Reads a certificate chain, leaf first.
 pub fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>> {
     let read = CertificateDer::pem_file_iter(file).and_then(Iterator::collect::<std::result::Result<Vec<_>, _>>);
     let found = read.map_err(|e| unusable(file, &e))?;
     if found.is_empty() { Err(unusable(file, &"it holds no certificate")) } else { Ok(found) }
 }
 
-/// A private key.
 pub fn private_key(file: &Path) -> Result<PrivateKeyDer<'static>> {
     PrivateKeyDer::from_pem_file(file).map_err(|e| unusable(file, &e))
 }
 
-/// Authorities that are trusted.
+/// Reads trusted CA certificates.
 pub fn authorities(file: &Path) -> Result<RootCertStore> {
     let mut roots = RootCertStore::empty();
     for root in certificates(file)? {

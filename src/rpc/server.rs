@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, watch};
 
-/// Connections at once, those that have not shaken hands included.
+/// Includes connections that are still in the handshake.
 pub const MAX_CONNECTIONS: usize = 256;
 
 /// A listening server. Dropping it stops accepting and ends its connections.
@@ -30,7 +30,7 @@ impl Server {
         Ok(Server { address: bound, stop })
     }
 
-    /// Where it listens.
+    /// The bound address.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
@@ -53,7 +53,7 @@ async fn accept_loop(listener: Box<dyn Listener>, own: Local, handler: Arc<dyn H
         let (socket, from) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
-                // Out of file handles, mostly: wait for some to come back.
+                // Usually out of file descriptors: back off.
                 tracing::warn!(%error, "cannot accept a node's connection");
                 clock::sleep(std::time::Duration::from_millis(100)).await;
                 continue;

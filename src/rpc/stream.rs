@@ -10,16 +10,16 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc};
 
-/// Bytes that may be on their way in one direction of a stream.
+/// Bytes in flight in one direction of a stream.
 pub const WINDOW_BYTES: usize = 8 << 20;
 /// Longest message of a stream: it must fit into the window.
 pub const MAX_MESSAGE_BYTES: usize = WINDOW_BYTES / 2;
 
-/// What the connection knows of a stream.
+/// Flow-control state that a stream shares with its connection.
 pub(crate) struct Shared {
     /// Bytes that we may send.
     pub credit: Semaphore,
-    /// Bytes received and not given back.
+    /// Bytes received whose credit is not returned yet.
     pub received: Mutex<usize>,
 }
 
@@ -28,14 +28,14 @@ impl Shared {
         Arc::new(Shared { credit: Semaphore::new(WINDOW_BYTES), received: Mutex::new(0) })
     }
 
-    /// Accounts for bytes that came in; false: the other side ignores its window.
+    /// Accounts for received bytes. Returns `false` if the peer exceeded its window.
     pub fn accept(&self, bytes: usize) -> bool {
         let mut received = self.received.lock();
         *received += bytes;
         *received <= WINDOW_BYTES
     }
 
-    /// Takes credit that the other side gave back; false: more than it ever got.
+    /// Adds returned credit. Returns `false` if that exceeds the window.
     pub fn refund(&self, bytes: usize) -> bool {
         if self.credit.available_permits() + bytes > WINDOW_BYTES {
             return false;
@@ -50,7 +50,7 @@ pub struct Stream {
     pub(crate) id: u64,
     pub(crate) shared: Arc<Shared>,
     pub(crate) out: mpsc::Sender<Frame>,
-    /// Credited: the other side cannot put more into it than the window.
+    /// Bounded by the flow-control window.
     pub(crate) inbox: mpsc::UnboundedReceiver<Result<Bytes>>,
     pub(crate) closed: bool,
     /// The codec version that the connection's handshake negotiated.
@@ -76,19 +76,19 @@ impl Sending<'_> {
     /// Sends a message of at most [`MAX_MESSAGE_BYTES`]; waits for credit, at most `wait`.
     pub async fn send(&self, message: Bytes, wait: Duration) -> Result<()> {
         if message.len() > MAX_MESSAGE_BYTES {
-            return Err(Error::internal(format!("a stream message of {} bytes", message.len())));
+            return Err(Error::internal(format!("stream message of {} bytes is too large", message.len())));
         }
         let work = async {
             let permit = self.shared.credit.acquire_many(message.len() as u32).await.map_err(|_| gone())?;
             permit.forget();
             self.out.send(Frame::new(FrameKind::Data, self.id, message)).await.map_err(|_| gone())
         };
-        clock::timeout(wait, work).await.unwrap_or_else(|| Err(Error::unavailable("a node takes nothing more from a stream")))
+        clock::timeout(wait, work).await.unwrap_or_else(|| Err(Error::unavailable("timed out sending to a stream")))
     }
 }
 
 impl Sending<'_> {
-    /// Sends a message of any length, in as many parts as it needs: each begins with whether another one follows. Read by [`Receiving::next_long`].
+    /// Sends a message of any length in fragments, each with a leading continuation flag. Read by [`Receiving::next_long`].
     pub async fn send_long(&self, pieces: &[&[u8]], wait: Duration) -> Result<()> {
         let length: usize = pieces.iter().map(|p| p.len()).sum();
         let mut whole = BytesMut::with_capacity(1 + length);
@@ -109,7 +109,7 @@ impl Sending<'_> {
 }
 
 impl Receiving<'_> {
-    /// The next message that [`Sending::send_long`] sent; `None`: the other side has no more.
+    /// The next message that [`Sending::send_long`] sent; `None` at the end of the stream.
     pub async fn next_long(&mut self) -> Result<Option<Bytes>> {
         let Some(mut bytes) = self.next().await? else { return Ok(None) };
         let cut = || protocol_error("half a message");
@@ -126,7 +126,7 @@ impl Receiving<'_> {
         Ok(Some(whole.freeze()))
     }
 
-    /// The next message; `None`: the other side has no more. Waits as long as it takes: a connection that falls silent ends by itself.
+    /// The next message; `None` at the end of the stream. Needs no timeout, because heartbeats detect a dead connection.
     pub async fn next(&mut self) -> Result<Option<Bytes>> {
         let Some(message) = self.inbox.recv().await.transpose()? else { return Ok(None) };
         *self.shared.received.lock() -= message.len();
@@ -139,7 +139,7 @@ impl Receiving<'_> {
 }
 
 impl Stream {
-    /// Both directions, to be used side by side.
+    /// Borrows both directions for concurrent use.
     pub fn split(&mut self) -> (Sending<'_>, Receiving<'_>) {
         let (id, shared, out) = (self.id, &*self.shared, &self.out);
         (Sending { id, shared, out }, Receiving { id, shared, out, inbox: &mut self.inbox })
@@ -150,12 +150,12 @@ impl Stream {
         self.split().0.send(message, wait).await
     }
 
-    /// The next message; `None`: the other side has no more. Waits at most `wait`.
+    /// The next message; `None` at the end of the stream. Waits at most `wait`.
     pub async fn receive(&mut self, wait: Duration) -> Result<Option<Bytes>> {
-        clock::timeout(wait, self.split().1.next()).await.unwrap_or_else(|| Err(Error::unavailable("a stream is silent")))
+        clock::timeout(wait, self.split().1.next()).await.unwrap_or_else(|| Err(Error::unavailable("timed out reading from a stream")))
     }
 
-    /// Says that we have no more to send. The other direction goes on.
+    /// Closes the sending direction only.
     pub async fn close(&mut self) {
         if !self.closed {
             self.closed = true;
@@ -181,7 +181,6 @@ impl Drop for Stream {
     }
 }
 
-/// The connection is over.
 pub(crate) fn gone() -> Error {
-    Error::unavailable("the connection to a node is gone")
+    Error::unavailable("the connection to a node was lost")
 }

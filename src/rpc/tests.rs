@@ -163,7 +163,7 @@ async fn garbage_wrong_versions_and_foreign_clusters_are_refused() {
     // An address that went to another node.
     let lost = Peer::new(server.address().to_string(), hello(3).to(7), Arc::new(Echo));
     let error = lost.call(ECHO, Bytes::new(), WAIT).await.unwrap_err();
-    assert!(error.message().contains("node 7 was called, and node 1 is at its address"), "{error}");
+    assert!(error.message().contains("expected node 7, but node 1 is at its address"), "{error}");
     // Nobody else noticed.
     peer.call(ECHO, Bytes::new(), WAIT).await.unwrap();
 }
@@ -172,7 +172,7 @@ async fn garbage_wrong_versions_and_foreign_clusters_are_refused() {
 async fn a_silent_peer_is_given_up() {
     let (ours, _theirs) = tokio::io::duplex(1 << 16);
     let error = greet(ours, &hello(1), Duration::from_millis(50)).await.map(|_| ()).unwrap_err();
-    assert!(error.message().contains("did not introduce itself"), "{error}");
+    assert!(error.message().contains("handshake with a node timed out"), "{error}");
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! Mutual TLS between nodes: each shows a certificate that the cluster's authority has signed, and who is called shows that the address is his.
+//! Mutual TLS between nodes. Both certificates must be signed by the cluster's CA, and the server's must match its address.
 
 use crate::pem;
 use crate::transport::Socket;
@@ -11,7 +11,7 @@ use std::path::Path;
 use std::sync::Arc;
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 
-/// What a node needs to prove who it is, and to check others. Cheap to clone.
+/// A node's TLS server and client configuration. Cheap to clone.
 #[derive(Clone)]
 pub struct Tls {
     acceptor: TlsAcceptor,
@@ -19,7 +19,7 @@ pub struct Tls {
 }
 
 impl Tls {
-    /// Reads PEM files: the node's certificate with those between it and the authority, its key, and the certificates of authorities that are trusted.
+    /// Reads the node's certificate chain, its key and the trusted CA certificates from PEM files.
     pub fn load(certificate: &Path, key: &Path, authority: &Path) -> Result<Self> {
         let (own, private) = (pem::certificates(certificate)?, pem::private_key(key)?);
         let roots = Arc::new(pem::authorities(authority)?);
@@ -38,12 +38,12 @@ impl Tls {
         Ok(Tls { acceptor: TlsAcceptor::from(Arc::new(server)), connector: TlsConnector::from(Arc::new(client)) })
     }
 
-    /// As the one who was called.
+    /// The server side of the handshake.
     pub(crate) async fn accept(&self, socket: Socket) -> Result<server::TlsStream<Socket>> {
         self.acceptor.accept(socket).await.map_err(|e| Error::unavailable(format!("TLS with a node failed: {e}")))
     }
 
-    /// As the one who calls `address`, a host and a port.
+    /// The client side of the handshake; `address` is `host:port`.
     pub(crate) async fn connect(&self, address: &str, socket: Socket) -> Result<client::TlsStream<Socket>> {
         let failed = |e: &dyn Display| Error::unavailable(format!("TLS with the node at {address} failed: {e}"));
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);

@@ -1,4 +1,4 @@
-//! Who is let in, and who is not, when nodes talk over TLS.
+//! Certificate checks of mutual TLS between nodes.
 
 use crate::{Handler, Hello, Local, Peer, Server, Tls, Transport};
 use async_trait::async_trait;
@@ -36,7 +36,7 @@ impl Authority {
         Authority { issuer: Issuer::new(params, key), certificate, dir: dir.to_owned() }
     }
 
-    /// A certificate for a host, and whom its owner trusts.
+    /// A configuration with a certificate for `host` that trusts the CA `trusted`.
     fn node(&self, host: &str, trusted: &Authority) -> Tls {
         let key = KeyPair::generate().unwrap();
         let signed = CertificateParams::new(vec![host.to_owned()]).unwrap().signed_by(&key, &self.issuer).unwrap();

@@ -1,4 +1,4 @@
-//! What carries the bytes between nodes: TCP, or what a simulation has in its place, and TLS over either.
+//! The transport between nodes: TCP or a simulated network, with optional TLS.
 
 use crate::tls::Tls;
 use async_trait::async_trait;
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 
-/// Bytes in both directions.
+/// A bidirectional byte stream.
 pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
@@ -30,14 +30,13 @@ pub trait Network: Send + Sync + 'static {
 /// Accepts connections.
 #[async_trait]
 pub trait Listener: Send + Sync + 'static {
-    /// The next connection and where it comes from. Nothing is lost if the caller stops waiting.
+    /// The next connection and its remote address. Cancel-safe.
     async fn accept(&self) -> Result<(Socket, SocketAddr)>;
 
-    /// Where it listens.
+    /// The bound address.
     fn address(&self) -> Result<SocketAddr>;
 }
 
-/// The operating system's.
 struct Tcp;
 
 #[async_trait]
@@ -57,7 +56,7 @@ impl Network for Tcp {
 impl Listener for TcpListener {
     async fn accept(&self) -> Result<(Socket, SocketAddr)> {
         let (socket, from) = TcpListener::accept(self).await?;
-        // A socket that breaks at once is found out by who reads it.
+        // If the socket is already broken, the first read reports it.
         let _ = socket.set_nodelay(true);
         Ok((Box::new(socket), from))
     }
@@ -75,7 +74,7 @@ pub struct Transport {
 }
 
 impl Transport {
-    /// Over TCP. `tls`: `None` trusts whoever speaks the protocol.
+    /// Over TCP. Without `tls`, peers are not authenticated.
     pub fn tcp(tls: Option<Tls>) -> Self {
         Transport { network: Arc::new(Tcp), tls }
     }

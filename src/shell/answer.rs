@@ -1,4 +1,4 @@
-//! What statements answer, for people and for programs.
+//! Runs statements and prints their results as tables or JSON.
 
 use futures::StreamExt;
 use std::io::Write;
@@ -6,7 +6,7 @@ use tokio_postgres::error::ErrorPosition;
 use tokio_postgres::types::Type;
 use tokio_postgres::{Client, SimpleQueryMessage};
 
-/// Runs statements and prints what they answer; the number of rows, or `None` after an error.
+/// Runs statements and prints their results. Returns the number of rows, or `None` after an error.
 pub(super) async fn answer(client: &Client, sql: &str) -> Option<usize> {
     // COPY has a protocol of its own. A text that does not parse is left to the server.
     let statements = if sql.to_ascii_lowercase().contains("copy") { eddyline_session::parse(sql).unwrap_or_default() } else { Vec::new() };
@@ -29,7 +29,7 @@ pub(super) async fn answer(client: &Client, sql: &str) -> Option<usize> {
     Some(rows)
 }
 
-/// Prints the rows of a COPY as they come; how many messages there were.
+/// Streams the output of a COPY and returns the number of messages.
 async fn copy_out(client: &Client, sql: &str) -> Result<usize, String> {
     let mut data = std::pin::pin!(client.copy_out(sql).await.map_err(|error| describe(&error) + &place(&error, sql).unwrap_or_default())?);
     let (mut out, mut messages) = (std::io::stdout(), 0);
@@ -66,7 +66,7 @@ async fn query(client: &Client, sql: &str) -> Option<usize> {
     Some(printed)
 }
 
-/// Rows under their names. A value of several lines takes as many, each but its last with a `+` behind it, as psql shows it.
+/// Formats an aligned table. As in psql, `+` marks the continuation of a multi-line value.
 fn table(names: &[String], rows: &[Vec<String>]) -> String {
     let lines = |cell: &String| cell.lines().map(str::to_owned).collect::<Vec<_>>();
     let cells: Vec<Vec<Vec<String>>> = rows.iter().map(|row| row.iter().map(lines).collect()).collect();
@@ -124,7 +124,7 @@ pub(super) async fn objects(client: &Client, sql: &str) -> Result<Vec<serde_json
     Ok(messages.iter().filter_map(|m| if let SimpleQueryMessage::Row(r) = m { Some(row(r)) } else { None }).collect())
 }
 
-/// The line of the statement in which an error is, and a mark below it.
+/// The statement's line with the error, and a caret below the position.
 fn place(error: &tokio_postgres::Error, sql: &str) -> Option<String> {
     let Some(ErrorPosition::Original(position)) = error.as_db_error()?.position() else { return None };
     let at = (*position as usize).checked_sub(1)?;
@@ -134,7 +134,7 @@ fn place(error: &tokio_postgres::Error, sql: &str) -> Option<String> {
     Some(format!("\n{head}{}\n{}^", sql.lines().nth(number)?, " ".repeat(head.len() + column)))
 }
 
-/// The server's own words where there are any.
+/// Formats an error, preferring the server's message.
 pub(super) fn describe(error: &tokio_postgres::Error) -> String {
     match error.as_db_error() {
         Some(db) => {

@@ -1,4 +1,4 @@
-//! Commands of the shell itself, as psql has them.
+//! psql-style backslash commands.
 
 use super::answer::answer;
 use super::until_interrupted;
@@ -9,25 +9,25 @@ use tokio_postgres::Client;
 const HELP: &str = "\\d [name]      relations, or the columns of one
 \\dt \\dv \\dm \\ds \\di \\dn \\du   tables, views, materialized views, sources and sinks, indexes, schemas, users
 \\l             databases
-\\watch [s]     runs the last statement again and again, every 2 seconds or so many
-\\timing        tells how long statements take, or stops to
-\\i file        runs the statements of a file
-\\?             this
-\\q             ends
+\\watch [s]     repeat the last statement every s seconds (default 2)
+\\timing        toggle timing of statements
+\\i file        run the statements in a file
+\\?             show this help
+\\q             quit
 Statements end with a semicolon.";
 
-/// What the shell remembers.
+/// State that persists between commands.
 #[derive(Default)]
 pub(super) struct Shell {
-    /// Whether times are told.
+    /// Whether `\timing` is on.
     timing: bool,
     /// The last statements.
     last: String,
-    /// Somebody sits there, who may press Ctrl-C.
+    /// Input comes from a terminal.
     is_typed: bool,
 }
 
-/// What becomes of the shell after a command.
+/// Whether the shell continues after a command.
 pub(super) enum Next {
     GoesOn { is_well: bool },
     Ends,
@@ -43,7 +43,7 @@ impl Shell {
         self.interruptible(client, sql).await.0
     }
 
-    /// Whether all went well, and whether somebody pressed Ctrl-C.
+    /// Returns whether the statements succeeded, and whether Ctrl-C was pressed.
     async fn interruptible(&mut self, client: &Client, sql: &str) -> (bool, bool) {
         let start = clock::now();
         let (rows, is_interrupted) = until_interrupted(client, self.is_typed, answer(client, sql)).await;
@@ -97,21 +97,21 @@ impl Shell {
             "\\du" => "SELECT rolname AS name, rolsuper AS superuser, rolcanlogin AS login FROM pg_roles ORDER BY 1".to_owned(),
             "\\l" => "SHOW DATABASES".to_owned(),
             other => {
-                eprintln!("There is no command {other}. \\? lists them.");
+                eprintln!("Invalid command {other}. Try \\? for help.");
                 return Next::GoesOn { is_well: false };
             }
         };
         Next::GoesOn { is_well: answer(client, &sql).await.is_some() }
     }
 
-    /// Until a statement fails, or somebody presses Ctrl-C.
+    /// Repeats the last statement until it fails or Ctrl-C is pressed.
     async fn watch(&mut self, client: &Client, seconds: &str) -> Next {
         let pause = match seconds {
             "" => Some(2.0),
             text => text.parse::<f64>().ok().filter(|s| *s >= 0.1 && *s < 1e6),
         };
         let (Some(pause), false) = (pause, self.last.is_empty()) else {
-            eprintln!("\\watch repeats the last statement every so many seconds (0.1 at least): \\watch 5");
+            eprintln!("\\watch needs a previous statement and an interval of at least 0.1 seconds, e.g. \\watch 5");
             return Next::GoesOn { is_well: false };
         };
         let last = self.last.clone();

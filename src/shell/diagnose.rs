@@ -1,4 +1,4 @@
-//! `eddyline ctl diagnose`: one file with what somebody needs who is to say what is wrong: no rows of the user, no secrets.
+//! `eddyline ctl diagnose`: writes a diagnostic report without user rows or secrets.
 
 use super::answer::{describe, objects};
 use eddyline_env::clock;
@@ -10,14 +10,13 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_postgres::Client;
 
-/// How long figures are waited for.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Values of the user: whole, and those that stand in quotes in messages and in statements.
+/// Columns with user data, which are redacted entirely. In the `QUOTING` columns only quoted text is.
 const PRIVATE: [&str; 2] = ["payload", "row"];
 const QUOTING: [(&str, char); 4] = [("message", '"'), ("last_error", '"'), ("reason", '"'), ("statement", '\'')];
 /// Columns with SQL text.
 const SQL: [&str; 2] = ["statement", "definition"];
-/// Newest rows of tables that can be long.
+/// Row limit for long tables; the newest rows are kept.
 const ROWS: usize = 10_000;
 
 /// Writes the file; gives its path.
@@ -28,7 +27,7 @@ pub(super) async fn diagnose(client: &Client, http: Option<String>, host: &str, 
     for name in objects(client, names).await.map_err(of)?.iter().filter_map(|row| row["table_name"].as_str()) {
         let rows = match objects(client, &format!("SELECT * FROM eddy_catalog.{name} LIMIT {ROWS}")).await {
             Ok(rows) => rows.into_iter().map(discreet).collect(),
-            // What one table cannot say must not keep the others back.
+            // A failing table must not abort the report.
             Err(error) => json!({ "error": describe(&error) }),
         };
         tables.insert(name.to_owned(), rows);
@@ -36,8 +35,8 @@ pub(super) async fn diagnose(client: &Client, http: Option<String>, host: &str, 
     let address = tables["settings"].as_array().into_iter().flatten().find(|row| row["name"] == "http_listen");
     let port = address.and_then(|row| row["value"].as_str()?.rsplit_once(':')).map(|(_, port)| port.to_owned());
     let metrics = match http.or_else(|| port.map(|port| format!("{host}:{port}"))) {
-        Some(address) => clock::timeout(PATIENCE, metrics(&address)).await.unwrap_or_else(|| Err("no answer in time".into())),
-        None => Err("it is not known where the server answers HTTP".into()),
+        Some(address) => clock::timeout(PATIENCE, metrics(&address)).await.unwrap_or_else(|| Err("timed out".into())),
+        None => Err("the server's HTTP address is unknown".into()),
     };
     let metrics = metrics.unwrap_or_else(|why| format!("# {why}"));
     let told = json!({ "asked_by": env!("CARGO_PKG_VERSION"), "at_ms": clock::unix_millis(), "tables": tables, "metrics": metrics });
@@ -50,7 +49,7 @@ fn write(file: &Path, told: &Value) -> std::io::Result<()> {
     std::fs::write(file, serde_json::to_string_pretty(told)? + "\n")
 }
 
-/// A row without what is nobody else's business.
+/// Removes user data and credentials from a row.
 fn discreet(mut row: Value) -> Value {
     for (name, value) in row.as_object_mut().into_iter().flatten() {
         if PRIVATE.contains(&name.as_str()) && !value.is_null() {
@@ -86,7 +85,7 @@ async fn metrics(address: &str) -> Result<String, String> {
     answer
         .split_once("\r\n\r\n")
         .map(|(_, body)| body.to_owned())
-        .ok_or_else(|| format!("http://{address}/metrics does not answer as it should"))
+        .ok_or_else(|| format!("http://{address}/metrics returned an unexpected response"))
 }
 
 #[cfg(test)]

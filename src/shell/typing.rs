@@ -1,4 +1,4 @@
-//! Lines that somebody types: with a history in his home, and Tab for keywords and names.
+//! Line editing, with a history file in the home directory and tab completion.
 
 use rustyline::completion::Completer;
 use rustyline::error::ReadlineError;
@@ -9,7 +9,7 @@ use rustyline::validate::Validator;
 use rustyline::{CompletionType, Config, Context, Editor, Helper};
 use std::path::PathBuf;
 
-/// What statements begin with and are made of most.
+/// Keywords for tab completion.
 const WORDS: &str = "SELECT FROM WHERE GROUP BY ORDER LIMIT HAVING JOIN LEFT ON AS AND OR NOT NULL IS IN LIKE BETWEEN CASE WHEN THEN ELSE END DISTINCT UNION ALL \
     WITH VALUES INSERT INTO UPDATE SET DELETE RETURNING CREATE REPLACE TABLE SOURCE SINK VIEW MATERIALIZED INDEX SUBSCRIPTION SCHEMA SECRET CONNECTION FUNCTION USER DROP \
     CASCADE ALTER RENAME ADD COLUMN OWNER TO GRANT REVOKE SHOW JOBS TABLES SOURCES SINKS VIEWS DESCRIBE EXPLAIN ANALYZE FLUSH WAIT CANCEL BEGIN COMMIT ROLLBACK \
@@ -19,12 +19,12 @@ const WORDS: &str = "SELECT FROM WHERE GROUP BY ORDER LIMIT HAVING JOIN LEFT ON 
 /// One line of a terminal.
 pub(super) enum Line {
     Text(String),
-    /// Ctrl-C: what was typed so far is not wanted.
+    /// Ctrl-C, which discards the unfinished statement.
     Interrupted,
     End,
 }
 
-/// A terminal that is typed at.
+/// Reads lines from a terminal.
 pub(super) struct Typing {
     editor: Editor<Names, FileHistory>,
     history: Option<PathBuf>,
@@ -37,7 +37,7 @@ impl Typing {
         editor.set_helper(Some(Names::default()));
         let history = std::env::home_dir().map(|home| home.join(".eddyline_history"));
         if let Some(file) = &history {
-            // There is none at first.
+            // The file does not exist on first use.
             let _ = editor.load_history(file);
         }
         Ok(Typing { editor, history })
@@ -51,7 +51,7 @@ impl Typing {
         }
     }
 
-    /// Keeps a statement, unless it has a secret in it.
+    /// Adds a statement to the history, unless it contains a secret.
     pub(super) fn remember(&mut self, text: &str) {
         let upper = text.to_uppercase();
         if upper.contains("PASSWORD") || upper.contains("SECRET") {
@@ -64,7 +64,7 @@ impl Typing {
         }
     }
 
-    /// Names of what there is.
+    /// Sets the object names for tab completion.
     pub(super) fn know(&mut self, names: Vec<String>) {
         if let Some(known) = self.editor.helper_mut() {
             known.0 = names;
@@ -72,7 +72,7 @@ impl Typing {
     }
 }
 
-/// What Tab knows besides keywords.
+/// Completes keywords and object names.
 #[derive(Default)]
 struct Names(Vec<String>);
 
@@ -94,7 +94,7 @@ impl Completer for Names {
 }
 
 impl Names {
-    /// Names and keywords, these as the word is written.
+    /// Matching names and keywords. Keywords follow the case of `word`.
     fn beginning_with(&self, word: &str) -> Vec<String> {
         if word.is_empty() {
             return vec![];

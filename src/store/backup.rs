@@ -1,4 +1,4 @@
-//! Backups: what meta knows at one moment, kept beside the files that it names. Nothing is copied; the files are only not deleted as long as the backup exists.
+//! Backups: a snapshot of meta's state in the object store. SSTs are not copied; a backup only protects them from garbage collection.
 
 use crate::store::{Inner, Store};
 use bytes::{BufMut, BytesMut};
@@ -12,18 +12,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 const FOLDER: &str = "backups/";
-/// For [`read`]: the newest one.
+/// The name with which [`read`] selects the newest backup.
 pub const LATEST: &str = "latest";
 
 /// How often a backup starts again because garbage collection ran meanwhile.
 const ATTEMPTS: usize = 5;
 
-/// One backup.
 #[derive(Serialize, Deserialize)]
 pub struct Backup {
     /// Files that it needs.
     pub objects: BTreeSet<String>,
-    /// Their bytes.
+    /// Total size of those files.
     pub bytes: u64,
     /// A snapshot of meta's state.
     pub state: Vec<u8>,
@@ -39,7 +38,7 @@ fn object(name: &str) -> Result<String> {
     if is_good {
         return Ok(format!("{FOLDER}{name}"));
     }
-    Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, "the name of a backup has letters, digits, - and _ only"))
+    Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, "a backup name may contain only letters, digits, - and _"))
 }
 
 async fn load(objects: &Objects, object: &str) -> Result<Backup> {
@@ -62,7 +61,7 @@ pub async fn read(objects: &Objects, name: &str) -> Result<Backup> {
         listed.into_iter().find(|o| o.name == object)
     };
     let Some(found) = found else {
-        return Err(Error::user(SqlState::UNDEFINED_OBJECT, format!("there is no backup {name} in the object store")));
+        return Err(Error::user(SqlState::UNDEFINED_OBJECT, format!("backup {name} does not exist in the object store")));
     };
     load(objects, &found.name).await
 }
@@ -115,11 +114,11 @@ impl Store {
         Ok(backup)
     }
 
-    /// Forgets a backup: files that only it needs will be deleted.
+    /// Deletes a backup. Files that only it references become garbage.
     pub async fn drop_backup(&self, name: &str) -> Result<()> {
         let object = object(name)?;
         if self.inner.objects.stat(&object).await?.is_none() {
-            return Err(Error::user(SqlState::UNDEFINED_OBJECT, format!("there is no backup {name}")));
+            return Err(Error::user(SqlState::UNDEFINED_OBJECT, format!("backup {name} does not exist")));
         }
         self.inner.objects.delete(&object).await
     }

@@ -164,7 +164,7 @@ pub(crate) fn data_bytes(array: &dyn Array) -> usize {
     array.to_data().get_slice_memory_size().unwrap_or_else(|_| array.get_array_memory_size())
 }
 
-/// Checks that a write is what it says: one length, no null keys, strictly ascending.
+/// Validates a write: equal lengths, no null keys, strictly ascending keys.
 pub(crate) fn check_write(keys: &BinaryArray, rows: &RecordBatch, tombstones: Option<&BooleanArray>) -> Result<()> {
     if keys.len() != rows.num_rows() || tombstones.is_some_and(|t| t.len() != keys.len()) {
         return Err(Error::internal("keys, rows and tombstones of a write have different lengths"));

@@ -43,7 +43,7 @@ struct Progress {
     generation: u64,
 }
 
-/// See the module.
+/// Uncommitted writes and upload progress of all tables.
 #[derive(Default)]
 pub(crate) struct SharedBuffer {
     pub buffers: Buffers,
@@ -76,7 +76,7 @@ impl SharedBuffer {
         Ok(())
     }
 
-    /// Gives an upload what the tables have up to `epoch` and no earlier upload has. Ascending table ids, each once.
+    /// Seals the tables' unsealed writes up to `epoch` for an upload. Table IDs are ascending and distinct.
     pub(crate) fn seal(&mut self, tables: &[TableId], epoch: Epoch) -> Result<Vec<Sealed>> {
         let mut tables = tables.to_vec();
         tables.sort_unstable();
@@ -133,7 +133,7 @@ impl SharedBuffer {
         }
     }
 
-    /// A version is installed: forgets what it covers.
+    /// Drops the writes that an installed version covers.
     pub(crate) fn committed(&mut self, table: TableId, epoch: Epoch) {
         let progress = self.progress.entry(table).or_default();
         if epoch <= progress.committed {
@@ -157,7 +157,7 @@ impl SharedBuffer {
         }
     }
 
-    /// A table was rolled back: forgets all that is not committed.
+    /// Drops a table's uncommitted writes after a rollback.
     pub(crate) fn discard(&mut self, table: TableId) {
         if let Some(progress) = self.progress.get_mut(&table) {
             progress.generation += 1;
@@ -179,7 +179,7 @@ impl SharedBuffer {
 }
 
 impl Sealed {
-    /// What names this share when the upload ends.
+    /// Identifies this table's part when the upload ends.
     pub(crate) fn ticket(&self) -> (TableId, u64) {
         (self.table, self.generation)
     }

@@ -6,7 +6,7 @@ use foyer::{Cache as Foyer, CacheBuilder};
 use metrics::{Counter, counter};
 use std::sync::Arc;
 
-/// What is cached: file (a number of this process, never reused) and offset in it.
+/// A process-local file ID, which is never reused, and an offset in the file.
 pub(crate) type CacheKey = (u64, u64);
 
 /// A cached value. A section is under the offset of its index, which no block has.
@@ -16,7 +16,7 @@ enum Cached {
     Section(Arc<Section>),
 }
 
-/// See the module. Cheap to clone.
+/// Decoded blocks and sections. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Cache {
     foyer: Foyer<CacheKey, Cached>,
@@ -33,7 +33,7 @@ struct Counters {
 impl Cache {
     pub(crate) fn new(bytes: usize) -> Self {
         let foyer = CacheBuilder::new(bytes.max(1))
-            // What is as good as no cache needs no eight parts.
+            // A tiny cache is not worth sharding.
             .with_shards(if bytes < 1 << 20 { 1 } else { 8 })
             .with_weighter(|_: &CacheKey, value: &Cached| match value {
                 Cached::Block(block) => block.memory_bytes(),
@@ -78,7 +78,6 @@ impl Cache {
         self.foyer.insert(key, Cached::Section(section.clone()));
     }
 
-    /// Bytes held now.
     pub(crate) fn usage_bytes(&self) -> usize {
         self.foyer.usage()
     }

@@ -1,7 +1,7 @@
-//! Carrying out a compaction: merge the task's files table by table into new ones.
+//! Executes a compaction: merges the task's files, table by table, into new ones.
 //!
-//! Runs on a blocking thread, streaming: a few blocks per input and one output file are in memory. It takes at most a share of one core
-//! unless the version is far out of shape: a read pays for every run more than a write saves by waiting.
+//! Runs on a blocking thread, with a few blocks per input and one output file in memory. It is throttled to a fraction of one core
+//! unless there are many sorted runs, when read amplification costs more than throttling saves.
 
 use crate::block::Block;
 use crate::compactions::{Compaction, Size};
@@ -32,9 +32,9 @@ const MERGE_ROWS: usize = 4096;
 const READ_BLOCKS: usize = 16;
 /// Blocks that all inputs together read ahead.
 const AHEAD_BLOCKS: usize = 256;
-/// Of the time of one core while the version is in shape.
+/// The fraction of one core that a throttled compaction uses.
 const SHARE: f64 = 0.5;
-/// With more runs to read than this, a compaction does not rest.
+/// With more sorted runs than this, compaction is not throttled.
 const URGENT_RUNS: usize = 24;
 
 /// Runs a task; the delta is to be committed.
@@ -79,9 +79,9 @@ struct Merge {
     /// Files of each table, by run from the newest to the oldest.
     tables: BTreeMap<TableId, Vec<VecDeque<Arc<SstFile>>>>,
     task: Task,
-    /// The first epochs at which tables can be read afterwards, of those whose past is kept.
+    /// The oldest readable epoch after this compaction, for tables that retain history.
     history: BTreeMap<TableId, Epoch>,
-    /// Where tables begin whose old rows are left out.
+    /// The first retained key of tables whose old rows expire.
     first_keys: Arc<BTreeMap<TableId, Vec<u8>>>,
     sizes: Sizes,
     urgent: bool,
@@ -164,9 +164,9 @@ impl Merge {
         output.start(table, &schema, prefix)?;
         let mut worked = clock::now();
         while let Some(block) = reader.next().await? {
-            // The node may be ending: reading on would meet a runtime without timer.
+            // Stop during shutdown: further reads would need the runtime's timer.
             if self.closing.load(Ordering::Relaxed) {
-                return Err(Error::cancelled("the compaction was given up"));
+                return Err(Error::cancelled("the compaction was cancelled"));
             }
             output.add(block, &mut cuts).await?;
             if !self.urgent {
@@ -188,14 +188,13 @@ impl Merge {
             if let Some(section) = file.section(table).await? {
                 epoch = section.index.blocks.iter().map(|b| b.epochs.1).fold(epoch, Epoch::max);
                 prefix = prefix.or(section.prefix.as_ref().map(|(bytes, _)| *bytes));
-                // The table may have got columns meanwhile: the newest files have them all.
+                // Columns may have been added; the newest files have them all.
                 if schema.as_ref().is_none_or(|s| s.fields().len() < section.schema.fields().len()) {
                     schema = Some(section.schema.clone());
                 }
             }
         }
-        let schema =
-            schema.ok_or_else(|| Error::corruption(format!("no file of table {table} holds it, against what the version says")))?;
+        let schema = schema.ok_or_else(|| Error::corruption(format!("table {table} is missing from the files that the version lists")))?;
         Ok((schema, epoch, prefix))
     }
 
@@ -229,7 +228,7 @@ struct Output<'a> {
 
 impl Output<'_> {
     fn start(&mut self, table: TableId, schema: &SchemaRef, prefix: Option<usize>) -> Result<()> {
-        // A file beside may hold several tables: an output that spans it in the order of tables is fine, per table it is not.
+        // An output file may span a neighbouring file in table order, but not within one table's keys.
         self.table = Some((table, schema.clone(), prefix));
         self.builder.start_table(table, schema, prefix)
     }
@@ -267,10 +266,10 @@ impl Output<'_> {
     }
 }
 
-/// Hands a finished file over, to be named and put. Waits while earlier ones are still being put: so few are in memory at once.
+/// Sends a finished file to the uploader. Backpressure bounds the number of files in memory.
 async fn send(builder: SstBuilder, files: &mpsc::Sender<(Bytes, SstInfo)>) -> Result<()> {
     if let Some(file) = builder.finish(String::new())? {
-        // A receiver that is gone has failed already and says why.
+        // If the receiver is closed, the uploader has failed and reports its own error.
         let _ = files.send(file).await;
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! What compactions did lately, and compacting everything because somebody asks.
+//! Records of recent compactions, and requests for a full compaction.
 
 use crate::picker;
 use crate::store::Store;
@@ -8,15 +8,12 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// So many are remembered.
 const REMEMBERED: usize = 256;
 
-/// Files and their bytes.
+/// The number and total size of some files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Size {
-    /// How many files.
     pub files: u64,
-    /// Their bytes together.
     pub bytes: u64,
 }
 
@@ -31,21 +28,19 @@ impl Size {
 pub struct Compaction {
     /// Milliseconds since the Unix epoch.
     pub finished_ms: u64,
-    /// From the choice of the files to the last new one.
+    /// From picking the inputs to writing the last output.
     pub duration: Duration,
-    /// Where the new files are.
+    /// The output level.
     pub level: u32,
-    /// What was merged.
     pub input: Size,
-    /// What came of it.
     pub output: Size,
 }
 
-/// See the module.
+/// Recent compactions and pending full compaction requests.
 #[derive(Default)]
 pub(crate) struct Compactions {
     newest: Mutex<VecDeque<Compaction>>,
-    /// Callers of [`Store::compact_all`].
+    /// Number of waiting callers of [`Store::compact_all`].
     wishes: AtomicUsize,
 }
 
@@ -61,7 +56,7 @@ impl Compactions {
     }
 }
 
-/// Lives as long as somebody waits.
+/// Requests a full compaction until it is dropped.
 struct Wish<'a>(&'a AtomicUsize);
 
 impl<'a> Wish<'a> {
@@ -83,8 +78,8 @@ impl Store {
         self.inner.compactions.newest.lock().iter().copied().collect()
     }
 
-    /// Has all that is committed now merged into one run, without deleted and superseded rows, by whoever calls [`Store::compact_once`]. Waits for it;
-    /// dropped, it is no longer wanted.
+    /// Requests that all committed data be merged into one run, without deleted and superseded rows, and waits until
+    /// [`Store::compact_once`] has done so. Dropping the future withdraws the request.
     pub async fn compact_all(&self) {
         let _wish = Wish::new(&self.inner.compactions.wishes);
         let mut versions = self.versions();

@@ -1,4 +1,4 @@
-//! Split-block Bloom filters over table keys: a miss is certain, a hit is right about 99 times in 100.
+//! Split-block Bloom filters over table keys, with a false positive rate of about 1 %.
 //!
 //! Blocks of 32 bytes, eight 32-bit words; a key sets one bit in each word of one block (Putze, Sanders, Singler: "Cache-,
 //! hash- and space-efficient Bloom filters", 2007; the salts are those of the Parquet format). One cache line per question.
@@ -13,7 +13,7 @@ pub(crate) fn hash(key: &[u8]) -> u64 {
     xxhash_rust::xxh3::xxh3_64(key)
 }
 
-/// The first bytes of a key, as many as it has.
+/// At most the first `bytes` bytes of a key.
 pub(crate) fn prefix(key: &[u8], bytes: usize) -> &[u8] {
     &key[..key.len().min(bytes)]
 }
@@ -47,7 +47,7 @@ impl Filter {
         block.iter().zip(SALTS).fold(0, |missing, (word, salt)| missing | (!word & bit(hash, salt))) == 0
     }
 
-    /// The places whose hash may be there. Nothing branches on an answer, so the cache misses overlap.
+    /// Keeps the positions whose hash may be in the filter. Branch-free, so that cache misses overlap.
     pub(crate) fn passing(&self, mut places: Vec<u32>, hash_of: impl Fn(u32) -> u64) -> Vec<u32> {
         let mut kept = 0;
         for at in 0..places.len() {

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Deletes at most so many objects in one call: the next goes on.
+/// The next pass deletes the rest.
 pub const GARBAGE_AT_ONCE: usize = 10_000;
 
 /// Decides what garbage collection may delete.
@@ -34,7 +34,7 @@ pub trait DeletionAuthority: Send + Sync {
     fn verify_ownership(&self) -> BoxFuture<'_, Result<()>>;
 }
 
-/// See the module. Returns how many files were deleted.
+/// Runs one garbage collection pass and returns the number of deleted files.
 pub(crate) async fn collect(inner: &Inner, authority: &dyn DeletionAuthority) -> Result<usize> {
     let advance_fence = || authority.advance_fence(inner.pending.oldest_base(&inner.levels().version));
     let mut files: BTreeSet<String> = inner.objects.list(SST_FOLDER).await?.into_iter().map(|object| object.name).collect();

@@ -14,14 +14,12 @@ use futures::{StreamExt, TryStreamExt};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Tasks side by side of one call.
+/// Concurrent load tasks per call.
 const LOADS: usize = 4;
-/// Requests of one task.
 const RUNS: usize = 16;
-/// Blocks of one request.
 const NEIGHBOURS: usize = 16;
 
-/// What is known of a key.
+/// The lookup result of a key so far.
 #[derive(Clone, Copy, PartialEq)]
 enum Found {
     Open,
@@ -37,7 +35,7 @@ struct Lookup<'a> {
     order: Vec<u32>,
     /// By position in `order`.
     found: Vec<Found>,
-    /// Positions in `order` that are still open, ascending.
+    /// Positions in `order` that are unresolved, ascending.
     open: Vec<u32>,
     hashes: Vec<u64>,
     blocks: Vec<Arc<Block>>,
@@ -86,7 +84,7 @@ pub(crate) async fn get(
     Ok((positions.into_iter().map(|(position, _)| position).collect(), rows))
 }
 
-/// Rows of blocks (each a block and its row), columns of a table with the schema `stored`; `columns`: which of them, `None`: all.
+/// Gathers rows given as (block, row). `columns` are positions in the table's schema `stored`; `None` selects all.
 pub(crate) fn gather(blocks: &[Arc<Block>], rows: &[(usize, usize)], stored: &SchemaRef, columns: Option<&[usize]>) -> Result<RecordBatch> {
     let shown = match columns {
         None => stored.clone(),
@@ -95,7 +93,7 @@ pub(crate) fn gather(blocks: &[Arc<Block>], rows: &[(usize, usize)], stored: &Sc
     let wanted: Vec<usize> = columns.map_or_else(|| (0..stored.fields().len()).collect(), <[usize]>::to_vec);
     let mut arrays = Vec::with_capacity(wanted.len());
     for column in wanted {
-        // What was written before the table got the column has no value for it.
+        // Rows written before the column was added read as NULL.
         let missing = |b: &Arc<Block>| new_null_array(stored.field(column).data_type(), b.len());
         let sources: Vec<ArrayRef> = blocks.iter().map(|b| b.rows.columns().get(column).cloned().unwrap_or_else(|| missing(b))).collect();
         let sources: Vec<&dyn Array> = sources.iter().map(AsRef::as_ref).collect();
@@ -219,7 +217,7 @@ impl<'a> Lookup<'a> {
     }
 }
 
-/// Blocks by their numbers, which ascend; those that are not in memory are read side by side, neighbours in one request.
+/// Loads blocks by ascending number. Cache misses are read concurrently, adjacent blocks in one request.
 pub(crate) async fn load(table: TableId, file: &Arc<SstFile>, section: &Section, wanted: &[usize]) -> Result<Vec<Arc<Block>>> {
     let mut blocks: Vec<Option<Arc<Block>>> = wanted.iter().map(|number| file.cached_block(section, *number)).collect();
     let mut missing: Vec<Range<usize>> = vec![];

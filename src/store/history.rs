@@ -1,7 +1,7 @@
-//! The past of tables: versions of rows that were superseded stay readable for as long as somebody set.
+//! History retention: keeps superseded row versions readable, for time travel and change feeds.
 //!
-//! Uploads write one version of a row per commit, and every version has its commit's epoch; so the past is there until a compaction merges it away. For tables
-//! whose past is kept, compactions leave what is newer than the horizon, and versions of the store say from which epoch on nothing is missing.
+//! Uploads write one version of a row per commit, with that commit's epoch, so history exists until compaction removes it. For tables that
+//! retain history, compaction keeps versions newer than the horizon, and the store version records the oldest readable epoch.
 
 use crate::picker::Task;
 use crate::store::{Snapshot, Store};
@@ -12,15 +12,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Gives the tables whose changes somebody follows, with horizons of their own.
+/// Returns the tables that have change feeds, each with its own horizon.
 type Followed = Arc<dyn Fn() -> BTreeMap<TableId, Epoch> + Send + Sync>;
 
-/// What is kept.
+/// Which row versions compaction must keep.
 pub(crate) struct History {
     tables: Mutex<Arc<BTreeSet<TableId>>>,
     horizon: AtomicU64,
     followed: Mutex<Followed>,
-    /// The first rows of tables that compactions leave; those before them are too old.
+    /// The first retained key of each table; rows below it have expired.
     first_keys: Mutex<Arc<BTreeMap<TableId, Vec<u8>>>>,
 }
 
@@ -41,7 +41,7 @@ impl History {
         followed()
     }
 
-    /// The tables of a commit whose past begins with it.
+    /// The tables whose history starts with this commit.
     pub(crate) fn begins(&self, committed: &[(TableId, Epoch)], version: &Version) -> Vec<(TableId, Epoch)> {
         let kept = self.tables.lock().clone();
         let followed = self.followed();
@@ -53,7 +53,7 @@ impl History {
         self.first_keys.lock().clone()
     }
 
-    /// What a compaction leaves of the past of its tables: the first epochs that can be read after it.
+    /// The oldest readable epoch of each table after a compaction.
     pub(crate) fn left(&self, task: &Task, version: &Version) -> BTreeMap<TableId, Epoch> {
         let followed = self.followed();
         let of_all = Epoch(self.horizon.load(Ordering::Relaxed));
@@ -72,29 +72,29 @@ impl History {
 }
 
 impl Store {
-    /// Keeps the past of a table from its next commit on.
+    /// Retains a table's history from its next commit on.
     pub fn keep_history(&self, table: TableId) {
         Arc::make_mut(&mut self.inner.history.tables.lock()).insert(table);
     }
 
-    /// Keeps the past of the tables that `of` gives, from their next commits on; up to the epochs it may be forgotten.
+    /// Retains history, from the next commit on, for the tables that `of` returns. History up to the returned epochs may be discarded.
     pub fn keep_changes(&self, of: impl Fn() -> BTreeMap<TableId, Epoch> + Send + Sync + 'static) {
         *self.inner.history.followed.lock() = Arc::new(of);
     }
 
-    /// From now on compactions leave out the rows of these tables that come before the keys. Until then they can be read.
+    /// Lets compaction drop these tables' rows below the given keys. They stay readable until then.
     pub fn forget_rows_below(&self, keys: BTreeMap<TableId, Vec<u8>>) {
         *self.inner.history.first_keys.lock() = Arc::new(keys);
     }
 
-    /// From now on compactions may forget what was superseded at or before this epoch. At first they forget everything.
+    /// Lets compaction drop versions superseded at or before this epoch. By default it drops all superseded versions.
     pub fn forget_before(&self, epoch: Epoch) {
         self.inner.history.horizon.store(epoch.0, Ordering::Relaxed);
     }
 }
 
 impl Snapshot {
-    /// The first epoch at which a table can be read in the past; `None`: its past is not kept.
+    /// The oldest readable epoch of a table; `None` if it retains no history.
     pub fn first_epoch(&self, table: TableId) -> Option<Epoch> {
         self.version().history.get(&table).copied()
     }

@@ -1,7 +1,7 @@
 //! A version, opened: for every table the files that may hold its rows, newest first.
 //!
-//! Invariant (of versions): data in a lower level is newer than data of the same key in a higher one; in level 0 later files are newer;
-//! in every other level the files of one table follow each other without overlap.
+//! Invariant: for one key, a lower level has newer data than a higher one, and in level 0 later files are newer.
+//! In every other level, the files of one table are sorted and disjoint.
 
 use crate::cache::Cache;
 use crate::sst::read::SstFile;
@@ -48,13 +48,13 @@ impl FilePart {
     }
 }
 
-/// One table's files: chains from the newest to the oldest; the files of a chain follow each other.
+/// One table's files as chains, newest first. The files of a chain are sorted and disjoint.
 #[derive(Clone, Default)]
 pub(crate) struct TableFiles {
     pub chains: Vec<Vec<FilePart>>,
 }
 
-/// See the module.
+/// A store version with open file handles, indexed by table.
 pub(crate) struct Levels {
     pub version: Arc<Version>,
     files: BTreeMap<String, Arc<SstFile>>,

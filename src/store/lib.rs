@@ -5,7 +5,8 @@
 //!
 //! Reading order: [`store`] (the handle), `block` (sorted rows in memory), `buffer` (what is not committed), `upload` (buffer to files),
 //! `sst` (the file format), `levels` (a version, opened), `merge` and `source` (the k-way merge), `scan`, `get`, `prefixes`, `cache`, `filter`,
-//! `picker` and `compact` (what to merge, and merging it), [`compactions`] (what they did), `history` (the past of tables), `written` (what commits have changed), [`verify`], `pending` (the compaction in flight), `garbage` (objects that nothing names).
+//! `picker` and `compact` (choosing and running compactions), [`compactions`], `history` (retention), `row_versions` (changes by commit),
+//! [`verify`], `pending` (the compaction in flight), `garbage` (unreferenced files).
 
 pub mod backup;
 mod block;

@@ -1,6 +1,6 @@
-//! The k-way merge of sorted blocks: for every key the newest row at or below an epoch, in key order, either way.
+//! The k-way merge of sorted blocks: for every key the newest row at or below an epoch, in ascending or descending key order.
 //!
-//! This file is pure: it says which input needs its next block and takes it; who reads blocks is [`crate::source`].
+//! The merge does no I/O: it reports which inputs need a block, and [`crate::source`] reads them.
 //! It compares 16-byte key prefixes held as integers, picks by a tournament tree, and gathers rows columnwise; a stretch of rows that
 //! meets no competitor is passed on as a slice. No allocation per row.
 
@@ -12,30 +12,29 @@ use std::cmp::Ordering;
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// How to merge.
 #[derive(Clone, Debug)]
 pub(crate) struct MergeOptions {
     /// Rows of later epochs are not seen.
     pub visible: Epoch,
     /// Bounds of the keys.
     pub range: (Bound<Vec<u8>>, Bound<Vec<u8>>),
-    /// Whether deleted keys come out (as tombstones) or not at all.
+    /// Whether deleted keys are emitted as tombstones or dropped.
     pub keep_tombstones: bool,
     /// Descending keys.
     pub reverse: bool,
     /// Whether the output needs keys; without, they are empty.
     pub keys: bool,
-    /// Rows of an output block, about.
+    /// Approximate number of rows per output block.
     pub batch_rows: usize,
     /// Longest stretch that is passed on as one slice, uncopied.
     pub slice_rows: usize,
     /// All output rows get this epoch.
     pub epoch: Epoch,
-    /// Every version that is newer comes out too, each with its own epoch, all versions of a key in one block. Forward only.
+    /// Also emits every version newer than this, with its own epoch; all versions of a key are in one block. Forward only.
     pub history: Option<Epoch>,
 }
 
-/// What the merge wants or gives.
+/// The result of one merge step.
 pub(crate) enum Step {
     /// Some inputs have no block: feed those of [`Merge::take_needed`].
     Need,
@@ -63,14 +62,14 @@ struct Input {
     epoch: Epoch,
 }
 
-/// Rows of one block that go out together.
+/// Consecutive rows of one block in the output.
 struct Stretch {
     slot: u32,
     start: u32,
     len: u32,
 }
 
-/// The key that went out last (or was found deleted): its older versions are skipped.
+/// The last key that was emitted or found deleted. Its older versions are skipped.
 #[derive(Default)]
 struct Last {
     prefix: u128,
@@ -80,7 +79,7 @@ struct Last {
     owned: Option<Vec<u8>>,
 }
 
-/// See the module.
+/// A tournament tree over sorted inputs.
 pub(crate) struct Merge {
     options: MergeOptions,
     inputs: Vec<Input>,
@@ -103,14 +102,14 @@ const STREAK: u32 = 3;
 const HELD_BLOCKS: usize = 128;
 
 impl Merge {
-    /// A merge of so many inputs; of equal keys and epochs none may exist in two of them.
+    /// No two inputs may have the same key at the same epoch.
     pub(crate) fn new(inputs: usize, options: MergeOptions) -> Self {
         let leaves = inputs.next_power_of_two().max(1);
         let mut tree = vec![0u32; leaves * 2];
         for leaf in 0..leaves {
             tree[leaves + leaf] = leaf as u32;
         }
-        // Every node names a leaf below it, also where no input is: a stranger there would win matches that nobody plays again.
+        // Every node must point to a leaf of its own subtree, even an unused one: a match won by another leaf would never be replayed.
         for node in (1..leaves).rev() {
             tree[node] = tree[node * 2];
         }
@@ -146,7 +145,7 @@ impl Merge {
         self.replay(input);
     }
 
-    /// Goes on until rows are ready or a block is needed.
+    /// Advances until output is ready or an input needs a block.
     pub(crate) fn step(&mut self) -> Result<Step> {
         loop {
             let is_full = self.pending >= self.options.batch_rows || self.held.len() >= HELD_BLOCKS + self.inputs.len();
@@ -183,7 +182,7 @@ impl Merge {
         }
     }
 
-    /// Whether versions of this epoch are kept, and so what they superseded.
+    /// Whether this epoch is within the retained history, so that the versions it supersedes are kept too.
     fn is_past(&self, epoch: Epoch) -> bool {
         self.options.history.is_some_and(|horizon| epoch > horizon)
     }
@@ -228,7 +227,7 @@ impl Merge {
         }
     }
 
-    /// Whether input `a` goes out before input `b`.
+    /// Whether input `a` sorts before input `b`.
     fn before(&self, a: u32, b: u32) -> bool {
         let side = |i: u32| self.inputs.get(i as usize).and_then(|input| input.block.as_deref().map(|block| (input, block)));
         let ((x, left), (y, right)) = match (side(a), side(b)) {
@@ -240,7 +239,7 @@ impl Merge {
         order.then_with(|| y.epoch.cmp(&x.epoch)) == Ordering::Less
     }
 
-    /// Plays the matches of one input again.
+    /// Updates the tree from one input's leaf to the root.
     fn replay(&mut self, input: usize) {
         let mut node = (self.leaves + input) / 2;
         while node > 0 {
@@ -298,7 +297,7 @@ impl Merge {
         low + 1
     }
 
-    /// The best of the others: among those that lost to the winner on its way up.
+    /// The runner-up: the best of the inputs that lost to the winner.
     fn rival(&self, winner: usize) -> Option<usize> {
         let mut best: Option<u32> = None;
         let mut node = self.leaves + winner;
@@ -408,7 +407,7 @@ impl Merge {
         Ok(Some(Block { keys, epochs, tombstones, rows }))
     }
 
-    /// The epochs of the pending rows. Nobody tells those at or before the horizon apart, so they get one.
+    /// The epochs of the pending rows. Those at or before the horizon are indistinguishable to readers, so they share one.
     fn epochs(&self) -> Epochs {
         let Some(horizon) = self.options.history else { return Epochs::Same(self.options.epoch) };
         let oldest = self.options.epoch.min(horizon);
@@ -446,7 +445,7 @@ enum Gatherer {
     Rows(Vec<(usize, usize)>),
 }
 
-/// Empty keys where nobody asked for them.
+/// Placeholder keys for output that needs none.
 fn no_keys(rows: usize) -> BinaryArray {
     BinaryArray::new(arrow::buffer::OffsetBuffer::new_zeroed(rows), arrow::buffer::Buffer::from([0u8; 0]), None)
 }

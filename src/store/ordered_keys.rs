@@ -1,4 +1,4 @@
-//! The next keys in the order that they have without their vnodes: one seek in each vnode of each source, and only the best keys are kept.
+//! Finds the next keys in key order across vnodes: one seek per vnode and source, keeping only the top candidates.
 
 use crate::block::Block;
 use crate::get::load;
@@ -13,13 +13,12 @@ const VNODE_BYTES: usize = size_of::<VNode>();
 /// A range of keys in each of some vnodes. Its bounds are keys without a vnode.
 #[derive(Clone, Debug)]
 pub struct KeyWindow {
-    /// Where the keys may be.
     pub vnodes: Range<VNode>,
     /// Included.
     pub start: Vec<u8>,
     /// Excluded.
     pub end: Option<Vec<u8>>,
-    /// From the end down.
+    /// Descending order.
     pub is_reversed: bool,
 }
 
@@ -37,7 +36,7 @@ struct Selection<'w> {
 pub(crate) async fn next_keys(snapshot: &Snapshot, table: TableId, epoch: Epoch, window: &KeyWindow, count: usize) -> Result<Vec<Vec<u8>>> {
     snapshot.check(table, epoch)?;
     let mut selection = Selection { window, count, best: BTreeMap::new(), low: Bound::Unbounded, high: Bound::Unbounded };
-    // The oldest files are the largest: what they give keeps most of the other keys out.
+    // The oldest files are the largest, so searching them first prunes most other keys.
     for part in snapshot.levels().table(table).iter().flat_map(|files| files.chains.iter().rev().flatten()) {
         selection.search_file(table, part).await?;
     }
@@ -55,7 +54,7 @@ pub(crate) async fn next_keys(snapshot: &Snapshot, table: TableId, epoch: Epoch,
 }
 
 impl Selection<'_> {
-    /// Those of the window between two table keys.
+    /// The window's vnodes between two table keys.
     fn vnodes(&self, first: &[u8], last: &[u8]) -> Range<VNode> {
         let (own, vnode) = (&self.window.vnodes, TableKeyCodec::vnode_of_key);
         vnode(first).unwrap_or(0).max(own.start)..vnode(last).map_or(own.end, |last| own.end.min(last + 1))

@@ -7,7 +7,7 @@ use eddyline_protocol::{Version, VersionDelta};
 use parking_lot::Mutex;
 use std::sync::Arc;
 
-/// See the module.
+/// The compaction in flight, if any.
 #[derive(Default)]
 pub(crate) struct Pending(Mutex<Option<InFlight>>);
 
@@ -33,7 +33,7 @@ impl Pending {
         Some((Started(Some(self)), levels))
     }
 
-    /// Nobody waits for the commit any more.
+    /// Stops waiting for the commit.
     pub(crate) fn abandon(&self) {
         self.0.lock().take_if(|compaction| compaction.input.is_some());
     }

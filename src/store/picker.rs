@@ -3,7 +3,7 @@
 //! Runs are ordered by age: every file of level 0 is one, newest first; then every other level. Tiered: when enough runs of one size class
 //! are at the young end they become one run, so a row is rewritten once per class (about log4 of the data over an upload). Lazily leveled at
 //! the bottom: when all younger runs together outgrow the oldest one, everything merges, which bounds dead bytes to about the live ones.
-//! A large file that meets no other of the task is not rewritten: it moves as it is, so cold tables cost hot ones nothing.
+//! A large file that overlaps no other input is moved without a rewrite, so cold tables add no write amplification.
 
 use eddyline_protocol::{SstInfo, Version};
 use eddyline_types::{Epoch, TableId};
@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 /// The level of the first run ever made; younger runs take the levels above it.
 const DEEPEST_LEVEL: usize = 30;
-/// Runs below this part of a file's size are of one class: uploads of a quiet system.
+/// Runs smaller than the target file size divided by this share one size class, such as the uploads of a quiet system.
 const SMALLEST_CLASS: u64 = 16;
 /// Runs of the smallest class that start a merge.
 const SMALL_FAN_IN: usize = 8;
@@ -25,13 +25,13 @@ const MOST_RUNS: usize = 64;
 /// One compaction.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Task {
-    /// Files to be merged: runs from the newest to the oldest, the files of a run follow each other per table.
+    /// Input runs, newest first. Within a run, each table's files are sorted and disjoint.
     pub merged: Vec<Vec<Arc<SstInfo>>>,
     /// Files that only change their level.
     pub moved: Vec<Arc<SstInfo>>,
-    /// Files that go without a trace: they hold dropped tables only.
+    /// Files that hold only dropped tables, and are removed.
     pub deleted: Vec<Arc<SstInfo>>,
-    /// Where the output goes.
+    /// The output level.
     pub level: u32,
     /// Files older than those of the task: a tombstone above one of their keys must be kept.
     pub older: Vec<Arc<SstInfo>>,
@@ -51,7 +51,7 @@ impl Run {
     }
 }
 
-/// The most useful task; `None`: the version is in shape. `file_bytes`: the size at which files are ended. `all`: it is when there is one run only.
+/// The most useful task, or `None` if none is needed. `file_bytes` is the target file size; `all` compacts until one run is left.
 pub(crate) fn pick(version: &Version, file_bytes: u64, all: bool) -> Option<Task> {
     let dropped: BTreeSet<TableId> = version.dropped.iter().copied().collect();
     let deleted: Vec<_> = version.files().filter(|f| f.tables.iter().all(|t| dropped.contains(&t.table))).cloned().collect();
@@ -109,7 +109,7 @@ fn all_runs(runs: &[Run], smallest: u64) -> Option<usize> {
     (runs.len() >= fan_in && bytes > oldest.bytes).then_some(runs.len())
 }
 
-/// Level 0 and level 1, when level 1 is taken and level 0 is in need: all levels are in use, which the classes make very unlikely.
+/// Merges levels 0 and 1 when level 0 needs compaction and no level is free, which the size classes make very unlikely.
 fn no_slot(runs: &[Run]) -> Option<usize> {
     let young = runs.iter().take_while(|r| r.level <= 1).count();
     (young > SMALL_FAN_IN && runs[young - 1].level == 1).then_some(young)
@@ -161,7 +161,7 @@ fn task(version: &Version, runs: &[Run], mut count: usize, file_bytes: u64) -> T
     task
 }
 
-/// Rewrites a file whose rows are mostly of dropped tables, where it is.
+/// Rewrites, in the same level, a file whose rows mostly belong to dropped tables.
 fn mostly_dropped(version: &Version, dropped: &BTreeSet<TableId>) -> Option<Task> {
     let dead = |f: &SstInfo| f.tables.iter().filter(|t| dropped.contains(&t.table)).map(|t| t.rows).sum::<u64>() * 2 > f.rows;
     let (level, file) =
@@ -177,7 +177,7 @@ fn mostly_dropped(version: &Version, dropped: &BTreeSet<TableId>) -> Option<Task
     })
 }
 
-/// Whether two files have keys of one table in one range.
+/// Whether the key ranges of two files overlap for any table.
 pub(crate) fn overlap(a: &SstInfo, b: &SstInfo) -> bool {
     a.tables.iter().any(|x| b.tables.iter().any(|y| x.table == y.table && x.first_key <= y.last_key && y.first_key <= x.last_key))
 }

@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// Rows of a batch, about.
+/// Approximate number of rows per batch.
 const BATCH_ROWS: usize = 4096;
 
 /// See [`Snapshot::scan`].
@@ -43,7 +43,7 @@ struct Scan {
 }
 
 impl Scan {
-    /// `None`: nothing can be there.
+    /// `None` if the result is known to be empty.
     fn start(snapshot: &Snapshot, table: TableId, epoch: Epoch, options: ScanOptions) -> Result<Option<Scan>> {
         let stored = snapshot.check(table, epoch)?;
         let mut schema = match &options.columns {
@@ -114,7 +114,7 @@ fn memory_sources(snapshot: &Snapshot, table: TableId, stored: &SchemaRef, epoch
     Ok(sources)
 }
 
-/// Puts blocks of one epoch that follow each other (shards own ranges of vnodes) into one chain: fewer competitors.
+/// Chains the disjoint blocks of one epoch (shards own vnode ranges), so that the merge has fewer inputs.
 pub(crate) fn chains(blocks: &[Arc<Block>]) -> Vec<Vec<Arc<Block>>> {
     let mut sorted: Vec<&Arc<Block>> = blocks.iter().filter(|b| b.len() > 0).collect();
     sorted.sort_by(|a, b| a.key(0).cmp(b.key(0)));
@@ -166,7 +166,7 @@ fn is_empty(range: &(Bound<Vec<u8>>, Bound<Vec<u8>>)) -> bool {
     }
 }
 
-/// A read below what uploads have merged away cannot be answered right.
+/// The error for a read below the committed epoch, whose row versions uploads have merged away.
 pub(crate) fn too_old(table: TableId, epoch: Epoch, committed: Epoch) -> Error {
     use eddyline_types::{ErrorKind, SqlState};
     Error::new(ErrorKind::Conflict, SqlState::SERIALIZATION_FAILURE, format!("epoch {epoch} of table {table} can no longer be read"))

@@ -12,7 +12,6 @@ use std::sync::Arc;
 
 /// Bytes that one request of a long scan reads.
 const READ_BYTES: u64 = 1 << 20;
-/// Blocks of one request at most.
 pub(crate) const MOST_BLOCKS: usize = 256;
 /// Blocks of one chain that a scan puts into the cache.
 pub(crate) const KEEP_BLOCKS: usize = 16;
@@ -21,7 +20,7 @@ pub(crate) const KEEP_BLOCKS: usize = 16;
 pub(crate) enum Source {
     /// Blocks in memory, in order of reading.
     Memory(VecDeque<Arc<Block>>),
-    /// Files of one table that follow each other.
+    /// Sorted, disjoint files of one table.
     Files(Box<FileChain>),
 }
 
@@ -34,7 +33,7 @@ impl Source {
     }
 }
 
-/// Blocks of one table in files whose keys follow each other.
+/// Reads one table's blocks from sorted, disjoint files.
 pub(crate) struct FileChain {
     pub table: TableId,
     /// In order of reading.
@@ -47,9 +46,9 @@ pub(crate) struct FileChain {
     pub reverse: bool,
     /// Blocks of the next request, doubled each time.
     pub ahead: usize,
-    /// What `ahead` grows to. Blocks are held decoded, however well they were compressed.
+    /// Limit of `ahead`. It counts blocks, because they are held decoded.
     pub most_ahead: usize,
-    /// So many blocks go whole into the cache; the rest of a long scan streams past it, wanted columns only, and pushes nothing out.
+    /// Number of blocks to cache. The rest of a long scan decodes only the wanted columns and bypasses the cache.
     pub keep: usize,
     pub ready: VecDeque<Arc<Block>>,
     pub current: Option<(Arc<SstFile>, Arc<Section>, Range<usize>)>,
@@ -111,7 +110,7 @@ impl FileChain {
                 blocks.push(wanted(block)?);
             }
         } else {
-            // Columns that the table got after the file was written are not there to be read.
+            // The file lacks columns that were added after it was written.
             let there = section.schema.fields().len();
             let read: Option<Vec<usize>> = self.columns.as_ref().map(|c| c.iter().copied().filter(|c| *c < there).collect());
             let places: Option<Vec<usize>> = self.columns.as_ref().map(|columns| {
@@ -149,7 +148,7 @@ pub(crate) fn shown(block: Arc<Block>, columns: Option<&[usize]>, schema: &Schem
     Ok(Arc::new(Block { keys: block.keys.clone(), epochs: block.epochs.clone(), tombstones: block.tombstones.clone(), rows }))
 }
 
-/// Columns by their places; those that are not there are NULL: the table got them later.
+/// Selects columns by position. Columns that were added later are NULL.
 fn spread(rows: &RecordBatch, places: &[usize], schema: &SchemaRef) -> Result<RecordBatch> {
     let column = |(place, field): (&usize, &FieldRef)| match rows.columns().get(*place) {
         Some(column) => column.clone(),
@@ -158,7 +157,7 @@ fn spread(rows: &RecordBatch, places: &[usize], schema: &SchemaRef) -> Result<Re
     block::batch(schema.clone(), places.iter().zip(schema.fields()).map(column).collect(), rows.num_rows())
 }
 
-/// A file that has other columns than the table is not the table's; only the last ones may be missing.
+/// A file's schema must be a prefix of its table's schema.
 pub(crate) fn check_schema(table: TableId, file: &SstFile, section: &Section, schema: &SchemaRef) -> Result<()> {
     let types = |s: &SchemaRef| s.fields().iter().map(|f| f.data_type().clone()).collect::<Vec<_>>();
     if section.schema.fields() != schema.fields() && !types(schema).starts_with(&types(&section.schema)) {
@@ -196,7 +195,7 @@ impl MergeReader {
             self.merge.feed(input, block);
             return Ok(());
         }
-        // At the start every input needs a block: read them side by side.
+        // At the start every input needs a block: read them concurrently.
         let mut wanted: Vec<(usize, &mut Source)> = self.sources.iter_mut().enumerate().filter(|(i, _)| needed.contains(i)).collect();
         let blocks = futures::future::join_all(wanted.iter_mut().map(|(_, source)| source.next())).await;
         let inputs: Vec<usize> = wanted.iter().map(|(i, _)| *i).collect();

@@ -29,7 +29,6 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc, watch};
 
-/// How to read.
 #[derive(Clone, Debug)]
 pub struct ScanOptions {
     /// Range of table keys (vnode and memcomparable key).
@@ -38,7 +37,7 @@ pub struct ScanOptions {
     pub columns: Option<Vec<usize>>,
     /// Descending key order.
     pub reverse: bool,
-    /// Stop after so many rows.
+    /// Maximum number of rows.
     pub limit: Option<usize>,
     /// Also return the table keys, as a last column `_key` of type Binary.
     pub with_keys: bool,
@@ -50,7 +49,6 @@ impl Default for ScanOptions {
     }
 }
 
-/// Settings, resolved.
 #[derive(Clone, Debug)]
 pub struct StoreConfig {
     /// Uncompressed size of a block.
@@ -59,7 +57,7 @@ pub struct StoreConfig {
     pub block_cache_bytes: usize,
     /// Writers wait when the shared buffer holds more.
     pub shared_buffer_bytes: usize,
-    /// Files are ended at about this size.
+    /// Target size of an SST.
     pub file_size_bytes: usize,
     /// How long dead files are kept for reads on other nodes. A read that takes longer may fail; committed data does not depend on it.
     pub reader_grace: Duration,
@@ -77,15 +75,15 @@ impl Default for StoreConfig {
     }
 }
 
-/// The longest that [`Store::admit`] holds a writer: one stuck domain must not stop the others for ever, memory is guarded elsewhere too.
+/// The longest that [`Store::admit`] stalls a writer. One stuck domain must not block the others, and memory has other limits too.
 const ADMIT_DEADLINE: Duration = Duration::from_secs(10);
 
-/// Runs of files that cost writers nothing.
+/// Sorted runs that a table may have before its writers are throttled.
 const FREE_FILES: usize = 32;
-/// How much later an epoch's first rows are taken for each file more, and at most.
+/// The write delay per excess run, and its maximum.
 const DELAY: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(500));
 
-/// See the crate's documentation. Cheap to clone.
+/// A handle to the LSM state store. Cheap to clone.
 #[derive(Clone)]
 pub struct Store {
     pub(crate) inner: Arc<Inner>,
@@ -97,28 +95,25 @@ pub(crate) struct Inner {
     pub cache: Cache,
     pub pending: Pending,
     state: Mutex<State>,
-    /// The buffer shrank.
+    /// Notified when the buffer shrinks.
     admitted: Notify,
     /// The newest version.
     installed: watch::Sender<u64>,
-    /// The node ends: compactions give up.
+    /// Set at shutdown to cancel compactions.
     pub closing: Arc<AtomicBool>,
     /// Held by every encoder on a blocking thread.
     encoders: Arc<()>,
-    /// The newest compactions, and who wants everything compacted.
     pub compactions: Compactions,
-    /// Which past is kept.
     pub history: History,
     /// Files that other nodes may still read.
     pub dead: garbage::DeadFiles,
-    /// What backups need.
     pub backups: backup::Needed,
 }
 
 struct State {
     levels: Arc<Levels>,
     tables: Arc<BTreeMap<TableId, SchemaRef>>,
-    /// Bytes of keys that rows are looked for by, where that is not the whole key.
+    /// Prefix filter lengths of tables that are read by key prefix.
     prefixes: Arc<BTreeMap<TableId, usize>>,
     buffer: SharedBuffer,
     /// Versions that readers may still hold.
@@ -138,7 +133,7 @@ pub struct Snapshot {
 impl Store {
     /// Opens a store over an object store, reading `version` (from meta's state). Does no I/O beyond what is needed to use it.
     pub async fn open(objects: Objects, config: StoreConfig, version: Arc<Version>) -> Result<Self> {
-        // An alert on what grows needs to have seen it before.
+        // Export the counter at 0, so that alerts see its first increase.
         metrics::counter!("eddyline_store_write_stalls_total").increment(0);
         let cache = Cache::new(config.block_cache_bytes);
         let levels = Arc::new(Levels::open(version, None, &objects, &cache));
@@ -198,7 +193,7 @@ impl Store {
         Ok(())
     }
 
-    /// Makes compactions give up and waits until no file is being encoded, so that the runtime may end; `false`: not within `wait`.
+    /// Cancels compactions and waits until no file is being encoded, so that the runtime can stop. Returns `false` on timeout.
     pub async fn close(&self, wait: Duration) -> bool {
         self.inner.closing.store(true, Ordering::Relaxed);
         let deadline = clock::now() + wait;
@@ -211,13 +206,13 @@ impl Store {
         true
     }
 
-    /// Whether compactions should do nothing else than catch up: many files lie there that none has taken up, or somebody waits.
+    /// Whether compaction should run without pauses: there is a backlog, or a full compaction was requested.
     pub fn is_behind(&self) -> bool {
         let waiting = self.inner.state.lock().levels.version.levels.first().map_or(0, Vec::len);
         waiting > FREE_FILES || self.inner.compactions.all_wanted()
     }
 
-    /// Waits until so many files lie there that writers will soon be slowed down.
+    /// Waits until the compaction backlog is close to throttling writers.
     pub async fn crowded(&self) {
         let mut versions = self.versions();
         while self.inner.state.lock().levels.version.levels.first().map_or(0, Vec::len) <= FREE_FILES / 2 {
@@ -227,16 +222,16 @@ impl Store {
         }
     }
 
-    /// Runs of files that reads of the worst of these tables look at, above what costs writers nothing.
+    /// The largest number of sorted runs of these tables, in excess of the unthrottled number.
     fn debt(&self, tables: &[TableId]) -> usize {
         let levels = self.inner.state.lock().levels.clone();
         let runs = tables.iter().filter_map(|t| levels.table(*t)).map(|files| files.chains.len()).max();
         runs.unwrap_or(0).saturating_sub(FREE_FILES)
     }
 
-    /// Waits while the shared buffer is over its limit, at most some seconds, and the longer the more files of the writer's own tables wait for compaction:
-    /// so writers slow down before reads do, and none pays for another. `since`: when the first epoch began in which rows wait (it is called between
-    /// epochs, never within).
+    /// Throttles a writer between epochs. Waits up to a deadline while the shared buffer is over its limit, and in proportion to the compaction
+    /// debt of the writer's own tables, so that writes slow down before reads do and other jobs are unaffected.
+    /// `since` is the start of the first epoch with waiting rows.
     pub async fn admit(&self, tables: &[TableId], since: clock::Instant) {
         self.room().await;
         let delay = DELAY.0.saturating_mul(self.debt(tables) as u32).min(DELAY.1);
@@ -257,7 +252,7 @@ impl Store {
             metrics::counter!("eddyline_store_write_stalls_total").increment(1);
             let left = deadline.saturating_duration_since(clock::now());
             if left.is_zero() || clock::timeout(left, freed).await.is_none() {
-                tracing::warn!("the shared buffer is over its limit for {ADMIT_DEADLINE:?}; writers go on");
+                tracing::warn!("the shared buffer is over its limit for {ADMIT_DEADLINE:?}; admitting writes anyway");
                 return;
             }
         }
@@ -272,7 +267,7 @@ impl Store {
         self.upload_patiently(tables, epoch, |_, _| None).await
     }
 
-    /// [`Store::upload`] that writes a file again after a failure as long as `patience`, given the error and the number of failures, says how long to wait.
+    /// [`Store::upload`] that retries failed puts. The callback gets the error and the failure count, and returns a delay or `None` to give up.
     pub async fn upload_patiently(
         &self,
         tables: &[TableId],
@@ -408,7 +403,7 @@ impl Store {
     }
 }
 
-/// Takes an upload back if it fails or is dropped half-way.
+/// Unseals an upload's rows if it fails or is cancelled.
 struct UploadGuard<'a> {
     store: &'a Store,
     tickets: Option<&'a [(TableId, u64)]>,

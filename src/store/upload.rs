@@ -47,7 +47,7 @@ pub(crate) struct Sizes {
 /// Every row gets `epoch`: nobody reads below an epoch that is committed, and one epoch per file lets readers pass blocks through.
 pub(crate) async fn encode(tables: Vec<UploadTable>, epoch: Epoch, sizes: Sizes, files: mpsc::Sender<(Bytes, SstInfo)>) -> Result<()> {
     let mut left: usize = tables.iter().flat_map(|t| &t.blocks).map(|b| b.memory_bytes()).sum();
-    // Compressed it is less; the end of a file may be a block late.
+    // An upper bound: compression shrinks the data, but a file may overshoot its target by a block.
     let room = |left: usize| left.min(sizes.file_bytes + sizes.file_bytes / 8);
     let mut builder = SstBuilder::with_room(sizes, room(left))?;
     for table in tables {
@@ -101,10 +101,10 @@ fn merge(table: &UploadTable, epoch: Epoch) -> (Merge, Vec<VecDeque<Arc<Block>>>
     (Merge::new(inputs.len(), options), inputs)
 }
 
-/// Hands a finished file over, to be named and put. Waits while earlier ones are still being put: so few are in memory at once.
+/// Sends a finished file to the uploader. Backpressure bounds the number of files in memory.
 async fn send(builder: SstBuilder, files: &mpsc::Sender<(Bytes, SstInfo)>) -> Result<()> {
     if let Some(file) = builder.finish(String::new())? {
-        // A receiver that is gone has failed already and says why.
+        // If the receiver is closed, the uploader has failed and reports its own error.
         let _ = files.send(file).await;
     }
     Ok(())

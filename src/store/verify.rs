@@ -1,6 +1,6 @@
-//! Reading everything that the current version names, past the caches: every checksum, the order of rows, what files and versions say of each other.
+//! Verifies the current version, bypassing the caches: checksums, row order, and the consistency of files with their metadata.
 //!
-//! It finds what queries have not met yet, while there still is a copy to restore from.
+//! This finds corruption before queries do, while a copy to restore from may still exist.
 
 use crate::block::Block;
 use crate::cache::Cache;
@@ -18,18 +18,17 @@ use std::sync::Arc;
 /// Blocks of one request.
 const BLOCKS: usize = 16;
 
-/// What is wrong with an object.
+/// One finding of a verification.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
     /// Its name below the store's root.
     pub object: String,
-    /// The table whose rows are concerned; `None`: all of the object's.
+    /// The affected table; `None` if the whole object is affected.
     pub table: Option<TableId>,
-    /// What was found.
     pub problem: String,
 }
 
-/// What was verified.
+/// The result of a verification.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Verified {
     /// Objects of the version.
@@ -40,14 +39,13 @@ pub struct Verified {
     pub rows: u64,
     /// Objects that no version names: uploads that are not committed, and garbage that will be deleted.
     pub unnamed: u64,
-    /// What is wrong.
     pub problems: Vec<Problem>,
 }
 
 impl Store {
     /// Verifies the current version. Errors: the object store cannot be read; damage is a [`Problem`], and the rest is verified all the same.
     pub async fn verify(&self) -> Result<Verified> {
-        // Held to the end: none of its files is deleted meanwhile.
+        // Pins the version's files until the end.
         let snapshot = self.snapshot();
         let levels = snapshot.levels();
         let listed = self.inner.objects.list(SST_FOLDER).await?;
@@ -62,7 +60,7 @@ impl Store {
             let mut found = |table, problem| verified.problems.push(Problem { object: info.object.clone(), table, problem });
             match sizes.get(info.object.as_str()) {
                 Some(size) if *size != info.size_bytes => found(None, format!("it has {size} bytes instead of {}", info.size_bytes)),
-                // A list may lack an object that is there: reading it decides.
+                // A listing can miss an existing object, so try to read it.
                 _ => self.verify_file(info, &mut found).await?,
             }
         }
@@ -70,7 +68,7 @@ impl Store {
     }
 
     async fn verify_file(&self, info: &Arc<SstInfo>, found: &mut impl FnMut(Option<TableId>, String)) -> Result<()> {
-        // What the object store has, not what a cache remembers.
+        // Bypass the caches.
         let file = SstFile::new(info.clone(), self.inner.objects.clone().without_disk_cache(), Cache::new(0));
         let sections = match damage(file.footer().await)? {
             Ok(sections) => sections,
@@ -81,7 +79,7 @@ impl Store {
         };
         // A file may hold more: the rows of a job that was detached during the checkpoint.
         if !info.tables.iter().all(|t| sections.iter().any(|s| s.table == t.table)) {
-            found(None, "it holds other tables than the version says".into());
+            found(None, "its tables do not match the version".into());
         }
         for table in &info.tables {
             if let Err(problem) = damage(verify_table(&file, table).await)? {
@@ -92,7 +90,7 @@ impl Store {
     }
 }
 
-/// Damage, apart from errors that say nothing about the object.
+/// Separates corruption (the inner error) from other failures (the outer one).
 fn damage<T>(result: Result<T>) -> Result<Result<T, String>> {
     match result {
         Err(error) if error.kind() == ErrorKind::Corruption => Ok(Err(error.message().to_owned())),
@@ -116,34 +114,34 @@ async fn verify_table(file: &SstFile, table: &SstTable) -> Result<()> {
         return Err(Error::corruption(format!("it has {rows} rows instead of {}", table.rows)));
     }
     if section.index.first_keys.first().is_none_or(|key| **key != *table.first_key) || last.is_none_or(|key| key != table.last_key) {
-        return Err(Error::corruption("its first or last key is not what the version says"));
+        return Err(Error::corruption("its key range does not match the version"));
     }
     Ok(())
 }
 
-/// One block against what its file says of it. `last`: the key before it.
+/// Checks a block against its index entry and filters. `last` is the preceding key.
 fn check(section: &Section, number: usize, block: &Block, last: Option<&[u8]>) -> Result<(), &'static str> {
     let Some(end) = block.len().checked_sub(1) else { return Err("it is empty") };
     if last.is_some_and(|last| last >= block.key(0)) {
-        return Err("it begins before the end of the one before it");
+        return Err("it overlaps the previous block");
     }
     if (0..end).any(|row| (block.key(row), block.epoch(row + 1)) >= (block.key(row + 1), block.epoch(row))) {
         return Err("its rows are out of order");
     }
     if *section.index.first_keys[number] != *block.key(0) || *section.index.last_keys[number] != *block.key(end) {
-        return Err("its first or last key is not what the index says");
+        return Err("its key range does not match the index");
     }
     let passes = |key: &[u8]| {
         let prefix = section.prefix.as_ref();
         section.filter.may_contain(hash(key)) && prefix.is_none_or(|(n, filter)| filter.may_contain(hash(crate::filter::prefix(key, *n))))
     };
     if (0..=end).any(|row| !passes(block.key(row))) {
-        return Err("a filter does not know one of its keys: point reads miss the row");
+        return Err("a key is missing from a Bloom filter, so point reads miss the row");
     }
     Ok(())
 }
 
-/// Below level 0 the files of a table must follow each other.
+/// Beyond level 0, the files of a table must be disjoint within each level.
 fn overlaps(levels: &Levels, problems: &mut Vec<Problem>) {
     for (level, files) in levels.version.levels.iter().enumerate().skip(1) {
         let mut parts: Vec<(&SstTable, &str)> = files.iter().flat_map(|f| f.tables.iter().map(|t| (t, f.object.as_str()))).collect();
@@ -151,7 +149,7 @@ fn overlaps(levels: &Levels, problems: &mut Vec<Problem>) {
         for pair in parts.windows(2) {
             let ((before, other), (after, object)) = (pair[0], pair[1]);
             if before.table == after.table && before.last_key >= after.first_key {
-                let problem = format!("it has keys of the range of object \"{other}\", which is in level {level} too");
+                let problem = format!("its key range overlaps object \"{other}\" in level {level}");
                 problems.push(Problem { object: object.to_owned(), table: Some(after.table), problem });
             }
         }

@@ -1,4 +1,4 @@
-//! What commits have written into a table: versions of its rows, told apart by their epochs. They are there for as long as the table's past is kept.
+//! Reads the row versions that commits wrote to a table. They are available within the table's retained history.
 
 use crate::block::{Block, Epochs};
 use crate::source::{check_schema, shown};
@@ -14,7 +14,6 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Blocks of one request.
 const RUN: usize = 32;
 
 /// Versions of rows, in no order. A key is there once for each epoch that has written it.
@@ -22,9 +21,9 @@ const RUN: usize = 32;
 pub struct Written {
     /// Table keys.
     pub keys: BinaryArray,
-    /// The commits.
+    /// The commit epoch of each version.
     pub epochs: UInt64Array,
-    /// Whether the row was deleted; then its columns say nothing.
+    /// Marks tombstones, whose columns are meaningless.
     pub is_deleted: BooleanArray,
     /// All columns of the table.
     pub rows: RecordBatch,
@@ -65,10 +64,10 @@ async fn merge_step(inputs: &mut Vec<Input>) -> Result<Vec<Written>> {
     Ok(taken)
 }
 
-/// Where the versions of some epochs are.
+/// The blocks that hold the row versions of a range of epochs.
 #[derive(Clone)]
 pub struct WrittenBlocks {
-    /// Its files must not be deleted meanwhile.
+    /// Pins the files.
     _snapshot: Snapshot,
     table: TableId,
     schema: SchemaRef,
@@ -79,7 +78,7 @@ pub struct WrittenBlocks {
 }
 
 impl Snapshot {
-    /// What commits after `after` have written into a table, up to its newest one. The past must be kept from `after` on: see [`Snapshot::first_epoch`].
+    /// The row versions committed after `after`. History must be retained from that epoch on: see [`Snapshot::first_epoch`].
     pub async fn written(&self, table: TableId, after: Epoch) -> Result<WrittenBlocks> {
         let schema = self.check(table, self.committed(table))?;
         let mut runs = Vec::new();
@@ -107,7 +106,7 @@ impl Snapshot {
 }
 
 impl WrittenBlocks {
-    /// How many versions there are, at the most.
+    /// An upper bound on the number of versions.
     pub fn rows(&self) -> u64 {
         self.rows
     }

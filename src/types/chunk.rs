@@ -9,7 +9,7 @@ use arrow::array::{Array, ArrayRef, BooleanArray, Int64Array, RecordBatch, Recor
 use arrow::compute;
 use arrow::datatypes::SchemaRef;
 
-/// See the module's documentation. Cheap to clone (reference-counted columns), immutable.
+/// A batch of weighted rows. Immutable and cheap to clone.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Chunk {
     batch: RecordBatch,
@@ -47,7 +47,6 @@ impl Chunk {
         Self::new(batch, weights.into_iter().filter(|w| *w != 0).collect::<Vec<_>>().into())
     }
 
-    /// No rows.
     pub fn empty(schema: SchemaRef) -> Self {
         Chunk { batch: RecordBatch::new_empty(schema), weights: None }
     }
@@ -82,22 +81,19 @@ impl Chunk {
         self.batch.num_rows()
     }
 
-    /// Whether there are no rows.
     pub fn is_empty(&self) -> bool {
         self.batch.num_rows() == 0
     }
 
-    /// The schema of the rows.
     pub fn schema(&self) -> SchemaRef {
         self.batch.schema()
     }
 
-    /// A column.
     pub fn column(&self, index: usize) -> &ArrayRef {
         self.batch.column(index)
     }
 
-    /// Bytes of memory that the columns and weights refer to (slices count what they show).
+    /// Memory of the columns and weights; a slice counts only its own rows.
     pub fn size_bytes(&self) -> usize {
         slice_bytes(&self.batch) + self.weights.as_ref().map_or(0, |w| w.len() * 8)
     }
@@ -139,7 +135,7 @@ impl Chunk {
         Chunk { batch: self.batch.slice(offset, length), weights: self.weights.as_ref().map(|w| w.slice(offset, length)) }
     }
 
-    /// All weights with the sign turned.
+    /// Negates all weights.
     pub fn negated(&self) -> Result<Self> {
         let weights = match &self.weights {
             Some(w) => {

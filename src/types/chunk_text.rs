@@ -15,7 +15,7 @@ use crate::value_parse::parse_column;
 use crate::value_text::TextColumn;
 use crate::{Chunk, Error, Result};
 use arrow::array::{Array, RecordBatch, RecordBatchOptions};
-use arrow::datatypes::{DataType, Field, Schema};
+use arrow::datatypes::{Field, Schema};
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
@@ -54,7 +54,7 @@ impl fmt::Display for Chunk {
     }
 }
 
-/// The text, in quotes if a reader would take it for something else. `separators`: characters that need quotes here besides.
+/// Quotes a text if it would be ambiguous, or if it contains one of `separators`.
 fn quoted(text: &str, separators: &str) -> String {
     let special = |c: char| c.is_whitespace() || c.is_control() || c == '"' || separators.contains(c);
     // A backslash alone needs none: `\x00` is how bytes look.
@@ -195,16 +195,11 @@ impl Chunk {
     }
 }
 
-/// Whether a chunk of such columns prints and parses back to the same Arrow types.
-pub fn round_trips(data_type: &DataType) -> bool {
-    parse_name(&short_name(data_type)).as_ref() == Some(data_type)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use arrow::array::*;
-    use arrow::datatypes::IntervalMonthDayNano;
+    use arrow::datatypes::{DataType, IntervalMonthDayNano};
     use rand::rngs::SmallRng;
     use rand::{RngExt, SeedableRng};
 

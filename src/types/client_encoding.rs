@@ -1,4 +1,4 @@
-//! The character sets that a client may speak. Text is UTF-8 everywhere behind the wire.
+//! Client character sets. Inside the server, all text is UTF-8.
 
 use crate::{Error, Result, SqlState};
 use encoding_rs::Encoding;
@@ -68,7 +68,7 @@ impl ClientEncoding {
         self.mapping == Mapping::Utf8
     }
 
-    /// A client's bytes as text. No text has a NUL.
+    /// Decodes a client's bytes. NUL is rejected.
     pub fn decode(self, bytes: &[u8]) -> Result<Cow<'_, str>> {
         let invalid =
             |byte: u8| Error::user(SqlState("22021"), format!("invalid byte sequence for encoding \"{}\": 0x{byte:02x}", self.name));

@@ -15,15 +15,15 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 /// What the caller should do about an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ErrorKind {
-    /// The statement or its data are wrong: tell the user; a retry gives the same.
+    /// The statement or its data is invalid: report it; a retry would fail again.
     User,
-    /// Something needed is away for the moment: retry with back-off.
+    /// A dependency is temporarily unavailable: retry with back-off.
     Unavailable,
     /// The caller lost a race or read state that was rolled back: run the statement again.
     Conflict,
     /// The user or a deadline ended the work.
     Cancelled,
-    /// Stored bytes are not what was written: stop what needs them.
+    /// Stored data is corrupt: stop the work that needs it.
     Corruption,
     /// A broken invariant of ours: stop the domain and report.
     Internal,
@@ -33,12 +33,12 @@ pub enum ErrorKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct SqlState(pub &'static str);
 
-/// Codes that came from other nodes: as many as there are in the standard, and some more.
+/// Interned codes received from other nodes. The limit is well above the number of standard codes.
 static FOREIGN: Mutex<BTreeSet<&'static str>> = Mutex::new(BTreeSet::new());
 const MOST_FOREIGN: usize = 1000;
 
 impl SqlState {
-    /// The state of a code that another node sent. What is no code is an internal error.
+    /// Interns a code from another node. An invalid code becomes an internal error.
     pub fn of_code(code: &str) -> Self {
         let mut known = FOREIGN.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(code) = known.get(code) {
@@ -130,7 +130,7 @@ impl Error {
         Self::new(ErrorKind::Internal, SqlState::INTERNAL_ERROR, message)
     }
 
-    /// What a caught panic means: an error that somebody threw through code that takes none, else a bug of ours.
+    /// Converts a caught panic: an `Error` that was thrown through infallible code is returned, anything else is an internal error.
     pub fn from_panic(panic: Box<dyn Any + Send>) -> Self {
         let panic = match panic.downcast::<Error>() {
             Ok(thrown) => return *thrown,
@@ -140,12 +140,12 @@ impl Error {
         Self::internal(format!("panic: {}", text.unwrap_or_else(|| "of unknown kind".to_owned())))
     }
 
-    /// Stored bytes are wrong; name object, block and table.
+    /// Stored data is corrupt. The message should name the object, block and table.
     pub fn corruption(message: impl Into<String>) -> Self {
         Self::new(ErrorKind::Corruption, SqlState::DATA_CORRUPTED, message)
     }
 
-    /// Something needed is away for the moment.
+    /// A dependency is temporarily unavailable.
     pub fn unavailable(message: impl Into<String>) -> Self {
         Self::new(ErrorKind::Unavailable, SqlState::CANNOT_CONNECT_NOW, message)
     }
@@ -184,7 +184,6 @@ impl Error {
         self.0.kind
     }
 
-    /// The SQLSTATE.
     pub fn sqlstate(&self) -> SqlState {
         self.0.sqlstate
     }
@@ -194,12 +193,10 @@ impl Error {
         &self.0.message
     }
 
-    /// Facts, if any.
     pub fn detail(&self) -> Option<&str> {
         self.0.detail.as_deref()
     }
 
-    /// Advice, if any.
     pub fn hint(&self) -> Option<&str> {
         self.0.hint.as_deref()
     }

@@ -1,8 +1,8 @@
-//! Names as SQL writes them.
+//! Quoting of SQL identifiers.
 
 use std::borrow::Cow;
 
-/// A name as it has to be written.
+/// Quotes an identifier if necessary.
 pub fn quote_ident(name: &str) -> Cow<'_, str> {
     let is_plain = name.starts_with(|c: char| c.is_ascii_lowercase() || c == '_')
         && name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_')
@@ -10,7 +10,7 @@ pub fn quote_ident(name: &str) -> Cow<'_, str> {
     if is_plain { Cow::Borrowed(name) } else { Cow::Owned(format!("\"{}\"", name.replace('"', "\"\""))) }
 }
 
-/// Words that are no names without quotes (Postgres' reserved ones, and those that only name functions or columns).
+/// Keywords that need quotes as identifiers: PostgreSQL's reserved ones, and those allowed only as function or column names.
 const KEYWORDS: [&str; 151] = [
     "all",
     "analyse",

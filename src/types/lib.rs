@@ -1,4 +1,4 @@
-//! The nouns below everything else: chunks, epochs, ids, virtual nodes, key order, error kinds.
+//! The base types: chunks, epochs, IDs, virtual nodes, key encoding and errors.
 //!
 //! Reading order: [`chunk`] (the unit of data) and its text form [`chunk_text`], [`epoch`] (the unit of time),
 //! [`ids`], [`vnode`] (the unit of ownership), [`key`] (order-preserving bytes on disk), [`sql_types`] (names and numbers of types),

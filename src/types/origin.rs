@@ -5,12 +5,12 @@ use std::collections::HashMap;
 
 const KEY: &str = "eddyline.column";
 
-/// See the module's documentation.
+/// The source column and declared type of a result column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WireColumn {
-    /// Object id of the table that it is a column of; 0: of none.
+    /// OID of the source table; 0 if there is none.
     pub table: u32,
-    /// Its number there, from 1; 0: it is computed.
+    /// Attribute number in that table, from 1; 0 for a computed column.
     pub column: i16,
     /// Its type, if that is not the Arrow type's: 1043 for VARCHAR(n).
     pub type_oid: Option<u32>,

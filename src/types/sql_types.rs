@@ -1,4 +1,4 @@
-//! SQL names and Postgres' numbers of Arrow types: what DESCRIBE, `\d`, REST, EXPLAIN, error messages and the wire say.
+//! SQL names and PostgreSQL OIDs of Arrow types, for DESCRIBE, `\d`, REST, EXPLAIN, error messages and the wire protocol.
 //!
 //! One Arrow type has one SQL name; several SQL names may mean one Arrow type (`text` and `varchar` are both `Utf8`).
 
@@ -8,7 +8,7 @@ use crate::vector::{self, is_vector};
 use arrow::datatypes::{DataType, Field, IntervalUnit, TimeUnit};
 use std::sync::Arc;
 
-/// Precision and scale of `numeric` without any: most of the digits for either side.
+/// Precision and scale of an unconstrained `numeric`.
 pub(crate) const DEFAULT_NUMERIC: (u8, i8) = (76, 38);
 
 /// NUMERIC without precision: 38 digits before and 38 after the point. It is shown without zeros at its end.
@@ -226,7 +226,7 @@ fn parse_struct(fields: &str) -> Option<DataType> {
     Some(DataType::Struct(parsed.into()))
 }
 
-/// Postgres' number, array number and length of a type.
+/// A type's entry in `pg_type`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PgType {
     /// `pg_type.oid`.
@@ -362,7 +362,7 @@ pub fn type_modifier(data_type: &DataType) -> i32 {
     }
 }
 
-/// The Arrow type for a Postgres type number, as a client declares parameters; `None`: unspecified or unknown to us.
+/// The Arrow type for a parameter's type OID; `None` if it is unspecified or unknown.
 pub fn from_oid(oid: u32) -> Option<DataType> {
     if let Some(array) = PG_TYPES.iter().find(|t| t.array_oid == oid && oid != 0) {
         return Some(DataType::List(Arc::new(Field::new_list_field(from_oid(array.oid)?, true))));

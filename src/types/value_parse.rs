@@ -106,7 +106,7 @@ pub(crate) fn invalid(data_type: &DataType, text: &str) -> Error {
     Error::user(state, format!("invalid input syntax for type {name}: \"{text}\""))
 }
 
-/// 22003 for a text.
+/// The error 22003 for an input text.
 pub fn out_of_range(data_type: &DataType, text: &str) -> Error {
     let name = name_for_errors(data_type);
     Error::user(SqlState::NUMERIC_OUT_OF_RANGE, format!("value \"{text}\" is out of range for type {name}"))
@@ -162,7 +162,6 @@ pub fn parse_float(data_type: &DataType, text: &str) -> Result<f64> {
 trait Mantissa: Copy + PartialEq + PartialOrd + std::ops::Neg<Output = Self> {
     /// `self * 10 + digit`, `None` beyond the range.
     fn push(self, digit: u8) -> Option<Self>;
-    /// Is 0 at first.
     const ZERO: Self;
 }
 

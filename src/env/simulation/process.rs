@@ -26,7 +26,6 @@ pub struct Disturbance {
 /// Whether the tasks of a process run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProcessStatus {
-    /// They run.
     Running,
     /// As after SIGSTOP: time passes and they are not polled.
     Frozen,
@@ -34,7 +33,7 @@ pub enum ProcessStatus {
     Killed,
 }
 
-/// See the module's documentation.
+/// A group of tasks with a shared status, clock offset and fault source.
 pub struct Process {
     status: watch::Sender<ProcessStatus>,
     clock_offset_micros: AtomicI64,
@@ -55,7 +54,6 @@ impl Process {
         }
     }
 
-    /// Whether it runs.
     pub fn status(&self) -> ProcessStatus {
         *self.status.borrow()
     }

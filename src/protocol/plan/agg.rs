@@ -12,7 +12,6 @@ use serde::{Deserialize, Serialize};
 pub struct AggNode {
     /// Group columns (positions in the input). Empty: one global group.
     pub group: Vec<usize>,
-    /// The aggregates.
     pub calls: Vec<AggCall>,
     /// The input never retracts: min and max need no multiset.
     pub append_only: bool,
@@ -32,14 +31,13 @@ pub struct AggNode {
 pub struct PartialAggNode {
     /// Group columns (positions in the input).
     pub group: Vec<usize>,
-    /// None has a multiset.
+    /// No call has a multiset.
     pub calls: Vec<AggCall>,
 }
 
 /// One aggregate of a `HashAgg`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AggCall {
-    /// The function.
     pub function: AggFunction,
     /// Input column; `None` only for `count(*)`.
     pub argument: Option<usize>,
@@ -119,7 +117,6 @@ pub enum AggFunction {
 /// A function of a group's values in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OrderedSetCall {
-    /// Which.
     pub kind: OrderedSetKind,
     /// WITHIN GROUP (ORDER BY .. DESC).
     pub descending: bool,

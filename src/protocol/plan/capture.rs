@@ -20,7 +20,7 @@ pub struct CaptureNode {
 }
 
 impl CaptureNode {
-    /// The digest of a key, or of a whole row if there is no key; the generation in which it was last seen; how often the source has it then.
+    /// The digest of a key (of the whole row if there is no key), the generation in which it was last seen, and its row count at the source.
     pub fn mark_fields() -> Vec<Field> {
         [("digest", DataType::Binary), ("generation", DataType::Int64), ("count", DataType::Int64)]
             .map(|(name, of)| Field::new(name, of, false))

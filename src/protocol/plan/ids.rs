@@ -1,10 +1,10 @@
-//! The numbers in a graph: counted from 1 by the planner, replaced by cluster-wide ones.
+//! IDs in a fragment graph: the planner counts from 1, and meta replaces them with cluster-wide IDs.
 
 use super::{EdgeFrom, FragmentGraph, Head, NodeKind, Parallelism};
 use eddyline_types::{EdgeId, FragmentId, JobId, ObjectId, OperatorId, TableId};
 use serde::{Deserialize, Serialize};
 
-/// A number that a plan holds and that renumbering replaces. Those of other jobs are final and are not shown.
+/// An ID that renumbering replaces. IDs of other jobs are final and are not visited.
 pub(super) enum Id<'a> {
     Edge(&'a mut EdgeId),
     Table(&'a mut TableId),
@@ -14,13 +14,9 @@ pub(super) enum Id<'a> {
 /// First free numbers of each kind, from 1; see [`FragmentGraph::renumber`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NextIds {
-    /// Next fragment.
     pub fragment: u32,
-    /// Next edge.
     pub edge: u32,
-    /// Next operator.
     pub operator: u32,
-    /// Next table.
     pub table: u32,
 }
 
@@ -112,8 +108,8 @@ impl NodeKind {
 }
 
 impl FragmentGraph {
-    /// Gives a new plan the numbers of the one that it replaces, so that it goes on with its state; the plan of an altered table. `false`: they have not the
-    /// same parts (nothing is then to be used).
+    /// Gives an altered table's new plan the IDs of the old one, so that it keeps its state. Returns `false` if the plans differ in
+    /// structure; the graph must then be discarded.
     pub fn take_over(&mut self, job: JobId, old: &FragmentGraph, output_of: impl Fn(ObjectId) -> Option<FragmentId>) -> bool {
         let operators = old.fragments.iter().flat_map(|f| f.chain.iter().map(|n| n.id).chain([f.head_id]));
         let mut first = NextIds {

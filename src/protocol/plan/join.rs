@@ -11,9 +11,7 @@ use serde::{Deserialize, Serialize};
 pub struct JoinNode {
     /// Which unmatched rows are padded with NULLs.
     pub kind: JoinKind,
-    /// The two inputs.
     pub left: JoinSide,
-    /// See `left`.
     pub right: JoinSide,
     /// NULL = NULL when true (IS NOT DISTINCT FROM), else NULL keys match nothing.
     pub null_equal: bool,
@@ -51,7 +49,6 @@ pub struct IndexJoinNode {
     pub sides: [IndexJoinSide; 2],
     /// Which of them is in the table.
     pub stored: usize,
-    /// The table.
     pub table: IndexJoinTable,
     /// The table's columns that are that side's `schema`.
     pub columns: Vec<usize>,
@@ -66,7 +63,7 @@ pub struct IndexJoinNode {
 /// One input of an index join.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IndexJoinSide {
-    /// Of its rows as they arrive or are read.
+    /// Schema of its rows before `steps`.
     pub schema: SchemaRef,
     /// The filters and projections that they go through, each with the schema of its output.
     pub steps: Vec<(NodeKind, SchemaRef)>,

@@ -44,7 +44,7 @@ use serde::{Deserialize, Serialize};
 pub struct Expr {
     /// Encoded by `eddyline_expr`; columns are referred to by position.
     pub bytes: Vec<u8>,
-    /// For people and error records.
+    /// SQL text, for display and error records.
     pub text: String,
     /// Type of the result.
     pub data_type: DataType,
@@ -82,9 +82,8 @@ pub struct Fragment {
     pub head_id: OperatorId,
     /// Schema of what the head emits.
     pub head_schema: SchemaRef,
-    /// What they go through, in order.
+    /// The operators after the head, in order.
     pub chain: Vec<Node>,
-    /// How many shards.
     pub parallelism: Parallelism,
 }
 
@@ -138,7 +137,6 @@ pub enum Head {
 pub struct Node {
     /// Names error records and metrics.
     pub id: OperatorId,
-    /// What it does.
     #[serde(deserialize_with = "crate::codec_1::node_kind")]
     pub kind: NodeKind,
     /// Schema of what it emits.
@@ -252,9 +250,7 @@ impl Head {
 pub struct Edge {
     /// Unique in the cluster (after renumbering).
     pub id: EdgeId,
-    /// Who sends.
     pub from: EdgeFrom,
-    /// Who receives.
     pub to: FragmentId,
     /// Columns of the sender's output that travel, in order.
     pub columns: Vec<usize>,
@@ -309,7 +305,7 @@ impl FragmentGraph {
         }
     }
 
-    /// Gives a source or sink other options; whether it is here.
+    /// Replaces the options of a source or sink. Returns whether the graph contains it.
     pub fn configure(&mut self, relation: ObjectId, spec: &ConnectorSpec) -> bool {
         let mut found = false;
         for fragment in &mut self.fragments {
@@ -329,12 +325,12 @@ impl FragmentGraph {
         found
     }
 
-    /// Whether it reads nothing that could change.
+    /// Whether none of its inputs can change.
     pub fn is_constant(&self) -> bool {
         self.fragments.iter().all(|f| matches!(f.head, Head::Receive { .. } | Head::Join(_) | Head::Recursion(_) | Head::DynamicFilter(_)))
     }
 
-    /// The relation that an object's job must wait for in backfills: all upstream relations read by this graph.
+    /// The upstream relations that this graph backfills from.
     pub fn backfills(&self) -> impl Iterator<Item = ObjectId> + '_ {
         self.fragments.iter().filter_map(|f| match &f.head {
             Head::Backfill { upstream, .. } => Some(*upstream),

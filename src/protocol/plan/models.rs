@@ -15,7 +15,6 @@ fn required(name: &str, data_type: DataType) -> Field {
 /// An HNSW index. Its input is a vector, then the row's key. Its output is a [`SegmentHead`] for each segment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VectorIndexNode {
-    /// Its parameters.
     pub shape: Shape,
     /// The logs of the segments: [`VectorIndexNode::page_fields`].
     pub pages: TableId,
@@ -44,11 +43,11 @@ pub struct SegmentHead {
     pub segment: i64,
     /// The length of its log.
     pub pages: i64,
-    /// That of its last page.
+    /// The stamp of its last page.
     pub stamp: i64,
     /// Entries that were ever added.
     pub entries: i64,
-    /// Those of them that are gone.
+    /// Entries that were removed since.
     pub removed: i64,
     /// The memory that a reader needs for it.
     pub bytes: i64,
@@ -79,7 +78,7 @@ impl SegmentHead {
 /// Appends the embedding of a text column: NULL until the endpoint has answered.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EmbedNode {
-    /// The column.
+    /// Position of the text column.
     pub text: usize,
     /// The options of the endpoint.
     pub endpoint: ConnectorSpec,

@@ -29,16 +29,16 @@ pub struct TopNode {
     pub offset: u64,
     /// The highest rank; `None`: all.
     pub limit: Option<u64>,
-    /// Somebody reads the rank; else it is 0.
+    /// Whether the rank is used; if not, it is emitted as 0.
     pub numbered: bool,
-    /// The input never retracts: rows behind the last one are forgotten.
+    /// The input never retracts, so rows beyond the limit are discarded.
     pub append_only: bool,
 }
 
 /// How rows are numbered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Rank {
-    /// One after the other.
+    /// Consecutive numbers.
     RowNumber,
     /// Peers share the number of the first of them.
     Rank,

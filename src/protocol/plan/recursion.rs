@@ -6,7 +6,7 @@ use arrow::datatypes::SchemaRef;
 use eddyline_types::{EdgeId, TableId};
 use serde::{Deserialize, Serialize};
 
-/// The rows of a first term and all that a recursive term makes of them, again and again.
+/// The fixpoint of a recursive term, starting from the rows of a non-recursive first term.
 ///
 /// The recursive term reads the result once, so it is a line of steps: what enters the first are rows of the result and their round
 /// (`_round int64`, behind them), what leaves the last is the same. Port 0 is the first term, port n the other input of the nth join.
@@ -25,7 +25,6 @@ pub struct RecursionNode {
 /// One operator of a recursive term.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecursionStep {
-    /// What it does.
     pub kind: StepKind,
     /// Schema of what it emits.
     pub schema: SchemaRef,

@@ -1,16 +1,16 @@
-//! Operators that make several rows of one.
+//! Operators that emit several rows per input row.
 
 use super::Expr;
 use serde::{Deserialize, Serialize};
 
-/// Gives each row once for every list of expressions.
+/// Emits each row once for every list of expressions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExpandNode {
-    /// What the output's columns are, each time.
+    /// The output columns of each copy.
     pub lists: Vec<Vec<Expr>>,
 }
 
-/// Gives each row once for every element of its lists, side by side; shorter lists go on with NULL.
+/// Emits one row per list position; shorter lists are padded with NULL.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnnestNode {
     /// Positions in the input, and whether the column is a list to take elements of.

@@ -15,9 +15,9 @@ pub struct SinkNode {
     pub relation: ObjectId,
     /// Its connector.
     pub spec: ConnectorSpec,
-    /// Columns that are the key of what the target is told; may be none.
+    /// Key columns of the delivered changes; may be empty.
     pub key: Vec<usize>,
-    /// Where changes wait for the target, whatever state it is in; `None`: they are counted and forgotten (`blackhole`).
+    /// Buffers changes while the target is slow or unavailable; with `None` they are only counted (`blackhole`).
     pub log: Option<SinkLog>,
 }
 
@@ -28,23 +28,22 @@ pub struct SinkLog {
     pub changes: TableId,
     /// One row, [`SinkLog::progress_fields`].
     pub progress: TableId,
-    /// Columns by which changes are summed: one row for each of their values.
+    /// Columns by which changes are consolidated.
     pub key: Vec<usize>,
-    /// What the target wants to know.
     pub mode: SinkMode,
     /// For a sink into a table: the columns that have a watermark.
     #[serde(deserialize_with = "since::<17, _, _>", serialize_with = "added_in::<17, _, _>")]
     pub watermarks: Vec<(usize, TimeBound)>,
 }
 
-/// What of a change reaches the target.
+/// Which changes are delivered to the target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SinkMode {
-    /// New rows; there are no others.
+    /// Inserts; the input is append-only.
     Appends,
-    /// New rows and new versions of rows; rows that go are not told.
+    /// Updates are sent as inserts; deletes are dropped.
     Puts,
-    /// New versions of rows, and keys that are gone.
+    /// Upserts and deletes by key.
     Upserts,
     /// Old and new version of each row.
     Pairs,
@@ -54,7 +53,7 @@ pub enum SinkMode {
 pub mod change {
     /// A new row, or its newest version.
     pub const PUT: i16 = 1;
-    /// The row that is gone.
+    /// A deleted row.
     pub const DELETE: i16 = -1;
     /// The old version of a row, right before the new one.
     pub const BEFORE: i16 = -2;

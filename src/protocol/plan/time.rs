@@ -36,7 +36,7 @@ pub struct WatermarkDef {
     pub column: usize,
     /// Over a batch of that column alone.
     pub expr: Expr,
-    /// A split that is caught up and silent for this long holds nobody back. `None`: it always does.
+    /// A split that is caught up and idle for this long stops holding the watermark back. `None` disables the timeout.
     pub idle_micros: Option<u64>,
     /// While all splits are idle, the watermark moves at the pace of the wall clock.
     pub advances_when_idle: bool,
@@ -59,7 +59,6 @@ pub enum TimeStep {
 /// The watermark of an origin after some steps.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TimeTerm {
-    /// Which watermark.
     pub origin: u32,
     /// Applied in order.
     pub steps: Vec<TimeStep>,
@@ -108,7 +107,7 @@ pub struct WatermarkLabel {
 pub struct WatermarkNode {
     /// The clause. Its column is a position in the input.
     pub def: WatermarkDef,
-    /// What it produces.
+    /// The origin of the watermark that it produces.
     pub origin: u32,
     /// The source or table.
     pub relation: ObjectId,
@@ -162,7 +161,6 @@ pub struct DerivedWatermark {
 /// Rows that a state table no longer needs. They are deleted without a retraction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Expiry {
-    /// Which table.
     pub table: TableId,
     /// The position of its time column. A NULL never expires.
     pub column: usize,
@@ -232,7 +230,7 @@ pub enum FilterBound {
 pub struct TemporalJoinNode {
     /// The rows, and the barriers of the table's writer, whose shards this fragment shares.
     pub edges: [EdgeId; 2],
-    /// Of the rows.
+    /// Schema of the input rows.
     pub schema: SchemaRef,
     /// The table or index.
     pub upstream: ObjectId,

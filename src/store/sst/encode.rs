@@ -156,12 +156,12 @@ fn stored_schema(table: &Schema, key_len: u32, flags: u8) -> SchemaRef {
     Arc::new(Schema::new(fields))
 }
 
-/// The bytes that keep a table's schema.
+/// Serializes a table's schema.
 pub(crate) fn encode_schema(schema: &Schema) -> Vec<u8> {
     arrow_ipc::convert::IpcSchemaEncoder::new().schema_to_fb(schema).finished_data().to_vec()
 }
 
-/// The table's schema back. The error says what is wrong.
+/// The inverse of `encode_schema`.
 pub(crate) fn decode_schema(bytes: &[u8]) -> Result<SchemaRef, String> {
     // `try_schema_from_flatbuffer_bytes` wants a whole IPC message around the schema; what is stored is the schema alone.
     let schema = arrow_ipc::root_as_schema(bytes).map_err(|e| e.to_string())?;

@@ -11,7 +11,7 @@ pub(crate) const VERSION: u32 = 2;
 /// Bytes of the tail: footer length, footer checksum, version, magic.
 pub(crate) const TAIL: usize = 4 + 4 + 4 + 8;
 
-/// Where a part of the file is, and what its bytes must sum up to.
+/// A byte range of the file, with its checksum.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Part {
     pub offset: u64,
@@ -19,7 +19,7 @@ pub(crate) struct Part {
     pub crc: u32,
 }
 
-/// One table's part of a file, as the footer tells it.
+/// The footer's entry for one table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SectionEntry {
     pub table: TableId,
@@ -33,7 +33,7 @@ pub(crate) struct SectionEntry {
 /// Filter over whole keys.
 pub(crate) const FULL_KEY: u32 = u32::MAX;
 
-/// One block, as the index tells it.
+/// The index entry of one block.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct BlockEntry {
     pub part: Part,
@@ -221,7 +221,7 @@ impl<'a> Reader<'a> {
         Ok(Part { offset: self.u64()?, len: self.u32()?, crc: self.u32()? })
     }
 
-    /// A count of things that take at least `least` bytes each.
+    /// Reads a count of items, and checks that the remaining input has `least` bytes for each.
     fn count(&mut self, least: usize) -> Result<usize, String> {
         let count = self.u32()? as usize;
         if count.saturating_mul(least) > self.bytes.len() {

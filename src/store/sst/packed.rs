@@ -18,7 +18,7 @@ const PLANES: u8 = 1;
 const MAX_PLANES: usize = 16;
 /// Shorter streams are not compressed.
 const MIN_COMPRESSED: usize = 64;
-/// Blocks in which a column is not compressed after that has saved too little.
+/// Number of blocks for which compression of a column is skipped after it saved too little.
 const SKIPPED_BLOCKS: u8 = 15;
 /// LZ4 cannot compress by more than this.
 const MAX_RATIO: usize = 255;

@@ -17,20 +17,20 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::OnceCell;
 
-/// The first read of a file takes so much of its end: usually the whole metadata of a small file.
+/// Bytes read from the end of a file when it is opened: usually all metadata of a small file.
 const TAIL_READ: u64 = 16 * 1024;
-/// What arrives damaged may lie there whole: so many reads decide.
+/// Data can be corrupted in transit, so a failed checksum is final only after this many reads.
 const READS: u32 = 3;
 
 /// An open file.
 pub(crate) struct SstFile {
-    /// A number of this process, for the cache.
+    /// A process-local ID for cache keys.
     id: u64,
     pub info: Arc<SstInfo>,
     objects: Objects,
     cache: Cache,
     footer: OnceCell<Vec<SectionEntry>>,
-    /// All of a small file: the request that brings its footer brings the rest.
+    /// The contents of a small file, which the footer read fetches entirely.
     whole: OnceLock<Bytes>,
     local: OnceCell<Option<LocalFile>>,
 }
@@ -40,7 +40,7 @@ pub(crate) struct Section {
     pub schema: SchemaRef,
     pub index: Index,
     pub filter: Filter,
-    /// Over so many first bytes of keys.
+    /// A filter over key prefixes, with their length in bytes.
     pub prefix: Option<(usize, Filter)>,
     /// The start of each block's last key: a search follows no pointer.
     last_prefixes: Vec<u128>,
@@ -105,7 +105,7 @@ impl SstFile {
         error.with_hint("Restore the object from a copy; `eddyline ctl store verify` lists all that are damaged.")
     }
 
-    /// A missing object of a version is damage too, not a user's mistake.
+    /// Reports a missing file of a version as corruption, not as a user error.
     fn missing(&self, error: Error) -> Error {
         if error.kind() == ErrorKind::User && error.sqlstate() == SqlState::UNDEFINED_OBJECT {
             self.corrupt("it is missing")
@@ -114,7 +114,7 @@ impl SstFile {
         }
     }
 
-    /// `again`: what came before was damaged.
+    /// `again` marks a retry after a corrupt read.
     async fn read(&self, range: Range<u64>, again: bool) -> Result<Bytes> {
         Ok(self.read_all(vec![range], again).await?.pop().unwrap_or_default())
     }
@@ -179,7 +179,7 @@ impl SstFile {
         }
         let sections = decode_footer(&bytes).map_err(|e| self.corrupt(format!("its footer cannot be read, {e}")))?;
         if end.len() as u64 == size {
-            // Later readers find what the first one left.
+            // If the cell is already set, it has the same bytes.
             let _ = self.whole.set(end);
         }
         Ok(sections)
@@ -232,7 +232,7 @@ impl SstFile {
         self.cache.block((self.id, section.index.blocks[number].part.offset))
     }
 
-    /// Reads columns of several blocks that follow each other in one request, past the cache.
+    /// Reads columns of adjacent blocks in one request, bypassing the cache.
     pub(crate) async fn blocks(
         &self,
         table: TableId,
@@ -259,7 +259,7 @@ impl SstFile {
         Ok(pieces)
     }
 
-    /// The bytes of each of the blocks that follow each other in `bytes`, verified.
+    /// Splits `bytes` into adjacent blocks and verifies their checksums.
     async fn cut(&self, table: TableId, section: &Section, numbers: Range<usize>, bytes: &Bytes) -> Result<Vec<Bytes>> {
         let parts = &section.index.blocks[numbers.clone()];
         let start = parts.first().map_or(0, |first| first.part.offset);

@@ -32,7 +32,7 @@ struct Section {
     table: TableId,
     index: Index,
     hashes: Vec<u64>,
-    /// So many first bytes of keys, and their hashes.
+    /// The prefix length and the hashes for the prefix filter.
     prefix: Option<(usize, Vec<u64>)>,
     rows: u64,
     /// Rows that wait for a full block.
@@ -47,7 +47,7 @@ impl SstBuilder {
         Self::with_room(sizes, 0)
     }
 
-    /// A builder of a file of about `room` bytes: so large a buffer should not grow by being copied.
+    /// Preallocates `room` bytes, to avoid copying a large buffer as it grows.
     pub(crate) fn with_room(sizes: Sizes, room: usize) -> Result<Self> {
         Ok(SstBuilder {
             sizes,
@@ -61,7 +61,7 @@ impl SstBuilder {
         })
     }
 
-    /// Starts the section of a table; tables come in ascending order. `prefix`: its rows are looked for by so many first bytes of their keys, too.
+    /// Starts a table's section; tables come in ascending order. `prefix` adds a filter over key prefixes of that length.
     pub(crate) fn start_table(&mut self, table: TableId, schema: &SchemaRef, prefix: Option<usize>) -> Result<()> {
         check_schema(schema)?;
         self.finish_table()?;
@@ -118,7 +118,7 @@ impl SstBuilder {
         }
         let front = &section.pending[0];
         let mut rows = section.block_rows.min(front.len());
-        // A short rest is better in this block than alone in the next.
+        // Append a short remainder to this block instead of starting another.
         if section.pending.len() == 1 && front.len() - rows < section.block_rows / 4 {
             rows = front.len();
         }
@@ -182,7 +182,7 @@ impl SstBuilder {
         part
     }
 
-    /// The file and what a version says of it; `None` if nothing was added.
+    /// The file's bytes and metadata; `None` if nothing was added.
     pub(crate) fn finish(mut self, object: String) -> Result<Option<(Bytes, SstInfo)>> {
         self.finish_table()?;
         let Some(epochs) = self.epochs else { return Ok(None) };
@@ -199,7 +199,7 @@ impl SstBuilder {
     }
 }
 
-/// One block of several that follow each other.
+/// Concatenates adjacent blocks.
 pub(crate) fn join(blocks: &[Block]) -> Result<Block> {
     let keys: Vec<&dyn arrow::array::Array> = blocks.iter().map(|b| &b.keys as &dyn arrow::array::Array).collect();
     let keys = arrow::array::AsArray::as_binary::<i32>(concat(&keys)?.as_ref()).clone();

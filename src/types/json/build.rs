@@ -70,13 +70,13 @@ fn scalar(scanner: &mut Scanner<'_>, out: &mut Vec<u8>) -> Result<()> {
         Value::Number(raw) => number(raw, out)?,
         Value::Text(raw, false) => string(raw, out),
         Value::Text(raw, true) => string(&unescape(raw).ok_or_else(|| syntax("invalid escape in a string"))?, out),
-        // Brackets are met before.
+        // The caller handles arrays and objects.
         Value::Array(_) | Value::Object(_) => return Err(scanner.unexpected("a value")),
     }
     Ok(())
 }
 
-/// Appends a truth value.
+/// Appends a boolean.
 pub fn boolean(value: bool, out: &mut Vec<u8>) {
     out.push(if value { Kind::True } else { Kind::False } as u8);
 }
@@ -137,7 +137,7 @@ fn ends(count: usize, lengths: impl Iterator<Item = usize>, kind: Kind, out: &mu
     Ok(())
 }
 
-/// An array in the making.
+/// Builds a JSONB array.
 #[derive(Debug, Default)]
 pub struct ArrayBuilder {
     ends: Vec<usize>,
@@ -169,7 +169,6 @@ impl ArrayBuilder {
         Ok(())
     }
 
-    /// The array.
     pub fn finish(self) -> Result<Vec<u8>> {
         let mut out = Vec::with_capacity(self.bytes.len() + self.ends.len() * 4 + 5);
         self.write(&mut out)?;
@@ -177,7 +176,7 @@ impl ArrayBuilder {
     }
 }
 
-/// An object in the making. Of equal keys the last one counts.
+/// Builds a JSONB object. For duplicate keys the last value wins.
 #[derive(Debug, Default)]
 pub struct ObjectBuilder<'a> {
     fields: Vec<(Cow<'a, str>, Vec<u8>)>,
@@ -208,7 +207,6 @@ impl<'a> ObjectBuilder<'a> {
         Ok(())
     }
 
-    /// The object.
     pub fn finish(self) -> Result<Vec<u8>> {
         let mut out = Vec::new();
         self.write(&mut out)?;

@@ -12,7 +12,7 @@ pub mod scan;
 
 pub use build::{ArrayBuilder, ObjectBuilder, parse};
 
-/// What a value is. The numbers are those of its first byte.
+/// The type of a value. The discriminant is its first byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 #[allow(missing_docs)]
@@ -48,7 +48,7 @@ pub struct Json<'a>(pub &'a [u8]);
 pub const NULL: Json<'static> = Json(&[Kind::Null as u8]);
 
 impl<'a> Json<'a> {
-    /// What it is. Bytes that are none of ours are null.
+    /// Malformed bytes read as null.
     pub fn kind(self) -> Kind {
         match self.0.first() {
             Some(1) => Kind::String,
@@ -77,7 +77,6 @@ impl<'a> Json<'a> {
         }
     }
 
-    /// Whether there is nothing in it.
     pub fn is_empty(self) -> bool {
         self.len() == 0
     }
@@ -153,7 +152,7 @@ impl<'a> Json<'a> {
         })
     }
 
-    /// Whether it holds the other one, as `@>` asks.
+    /// Containment, as in `@>`.
     pub fn contains(self, other: Json<'_>) -> bool {
         self.holds(other)
             || (self.kind() == Kind::Array

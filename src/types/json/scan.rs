@@ -6,7 +6,7 @@ use std::borrow::Cow;
 /// Nesting that is followed before a text is refused.
 pub const MAX_DEPTH: u32 = 128;
 
-/// A value as it stands in the line.
+/// A value that borrows from the input text.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Value<'a> {
     /// `null`.
@@ -23,27 +23,26 @@ pub enum Value<'a> {
     Object(&'a str),
 }
 
-/// The error of text that is no JSON; `what` says why.
+/// The error for invalid JSON, with `what` as its detail.
 pub fn syntax(what: impl Into<String>) -> Error {
     Error::user(SqlState::INVALID_TEXT, "invalid input syntax for type json").with_detail(what)
 }
 
-/// A text being read.
+/// A cursor over JSON text.
 #[derive(Debug)]
 pub struct Scanner<'a> {
     text: &'a str,
     bytes: &'a [u8],
-    /// Bytes that are read.
+    /// The current byte offset.
     pub at: usize,
 }
 
 impl<'a> Scanner<'a> {
-    /// From the first byte on.
     pub fn new(text: &'a str) -> Self {
         Scanner { text, bytes: text.as_bytes(), at: 0 }
     }
 
-    /// Calls `take` with key, value and the value as it is written, for all fields of the object that is next. `wrap` makes its error of ours.
+    /// Calls `take` with the key, value and raw text of each field of the next object. `wrap` converts syntax errors to the caller's type.
     pub fn each_field<E>(
         &mut self,
         wrap: impl Fn(Error) -> E,
@@ -91,7 +90,7 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// The error that something else was wanted here.
+    /// The error for input other than `wanted`.
     pub fn unexpected(&self, wanted: &str) -> Error {
         match self.text[self.at.min(self.text.len())..].chars().next() {
             None => syntax(format!("the line ends where {wanted} is expected")),
@@ -149,7 +148,7 @@ impl<'a> Scanner<'a> {
         let start = self.at;
         match next {
             Some(b'"') => self.string().and_then(|(raw, escaped)| {
-                // Escapes of values that nobody reads must be well-formed too. Whether text can hold them is asked when they are read.
+                // Escapes must be well-formed even in skipped values. Whether they are valid in text is checked when they are read.
                 if escaped && !are_escapes_well_formed(raw.as_bytes()) {
                     Err(syntax("invalid escape in a string"))
                 } else {

@@ -120,7 +120,7 @@ pub(crate) fn encode_placed(columns: &[ArrayRef], orders: &[Order], vnodes: &[u1
     writer.finish()
 }
 
-/// What a column needs besides itself.
+/// A column's layout, computed before it is written.
 enum Part {
     Fixed(usize),
     Bytes {

@@ -70,12 +70,6 @@ impl TableKeyCodec {
         vnode::of_columns(&columns[..self.distribution], rows)
     }
 
-    /// Prefixes of table keys on one given vnode, whatever the columns hash to. `columns` are the first key columns, possibly none.
-    pub fn encode_prefix(&self, columns: &[ArrayRef], rows: usize, vnode: VNode) -> Result<BinaryArray> {
-        self.codec.check(columns, rows)?;
-        encode::encode_placed(&without_vectors(columns)?, &self.codec.orders(), &vec![vnode; rows])
-    }
-
     /// The ranges of table keys whose first key columns equal the given values (`columns`: one row each, possibly none):
     /// one range if they cover the distribution columns, else one for every vnode.
     pub fn prefix_ranges(&self, columns: &[ArrayRef]) -> Result<Vec<KeyRange>> {

@@ -6,7 +6,7 @@
 use super::simd_unsafe::block_sum;
 use serde::{Deserialize, Serialize};
 
-/// What an index orders by.
+/// The metric that a vector index orders by.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Distance {
     /// Euclidean.
@@ -74,7 +74,6 @@ pub fn norm(vector: &[f32]) -> f64 {
 }
 
 impl Distance {
-    /// All of them.
     pub const ALL: [Distance; 4] = [Distance::L2, Distance::InnerProduct, Distance::Cosine, Distance::L1];
 
     /// Its operator, its function, pgvector's operator class, and RisingWave's `distance_type`.

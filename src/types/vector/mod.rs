@@ -98,14 +98,12 @@ impl VectorBuilder {
         self.valid.append(vector.is_some());
     }
 
-    /// Keeps so many rows.
     pub fn truncate(&mut self, rows: usize) {
         self.ends.truncate(rows + 1);
         self.values.truncate(self.ends[rows] as usize);
         self.valid.truncate(rows);
     }
 
-    /// The column.
     pub fn finish(mut self) -> LargeListArray {
         LargeListArray::new(element(), OffsetBuffer::new(self.ends.into()), Arc::new(Float32Array::from(self.values)), self.valid.finish())
     }
@@ -122,7 +120,7 @@ fn wrong(message: impl Into<String>) -> Error {
     Error::user(SqlState::DATA_EXCEPTION, message)
 }
 
-/// Refuses what is no vector.
+/// Rejects empty, oversized and non-finite vectors.
 pub fn check(values: &[f32]) -> Result<()> {
     match values.iter().find(|value| !value.is_finite()) {
         _ if values.is_empty() => Err(wrong("vector must have at least 1 dimension")),

@@ -193,7 +193,7 @@ impl World {
         }
     }
 
-    /// Lets work go on, or ends the process at one of its requests: then `None`, and the store was opened again.
+    /// Runs `work`, or simulates a crash at one of its requests, reopens the store and returns `None`.
     async fn unless_it_crashes<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
         let polls = if self.faulty && self.chance(10) { self.rng.random_range(0..12) } else { usize::MAX };
         let mut work = Box::pin(work);
@@ -215,7 +215,7 @@ impl World {
     }
 
     async fn reopen(&mut self) {
-        // What is on disk must be enough: the version goes through its bytes' equal.
+        // Reopen from the committed version alone.
         self.version = Arc::new(self.version.as_ref().clone());
         self.held.clear();
         self.store = open(&self.fixture, &self.version, self.horizon).await;
@@ -264,7 +264,7 @@ impl World {
     }
 }
 
-/// Tables whose past is kept.
+/// Tables that retain history.
 const PAST: [u32; 2] = [1, 3];
 
 async fn open(fixture: &Fixture, version: &Arc<Version>, horizon: u64) -> Store {
@@ -300,7 +300,7 @@ fn shown(rows: &Rows, table: u32, epoch: u64) -> Vec<(Vec<u8>, i64)> {
     of_table.filter_map(|((_, key), versions)| visible(versions).map(|v| (key.clone(), v))).collect()
 }
 
-/// Asks again while the store is not to be reached. Any other error is wrong.
+/// Retries while the store is unavailable. Any other error fails the test.
 async fn patiently<T, F: Future<Output = Result<T>>>(read: impl Fn() -> F) -> T {
     for _ in 0..100 {
         match read().await {
@@ -311,7 +311,7 @@ async fn patiently<T, F: Future<Output = Result<T>>>(read: impl Fn() -> F) -> T 
     panic!("the store does not answer")
 }
 
-/// Reads in all ways a table that has these rows.
+/// Checks every read method against the expected rows.
 async fn check_read(rng: &mut SmallRng, snapshot: &Snapshot, all: &[(Vec<u8>, i64)], table: u32, epoch: u64) {
     let (options, expected) = common::random_scan(rng, all, random_key);
     let got = patiently(|| common::scan(snapshot, table, epoch, options.clone())).await;

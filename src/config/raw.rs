@@ -1,0 +1,225 @@
+//! Settings as the user wrote them: their defaults, and their validation into a `Config`.
+
+use super::units::{address, duration, number, size, time};
+use super::{ClusterConfig, Config, ConfigError, TlsFiles, machine};
+use eddyline_connect::access::Access;
+use eddyline_session::tls::ClientTls;
+use serde::{Deserialize, Serialize};
+use std::path::PathBuf;
+
+/// Merged settings before validation.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct RawSettings {
+    data_dir: String,
+    store_url: String,
+    pg_listen: String,
+    http_listen: String,
+    http_hosts: String,
+    http_origins: String,
+    file_roots: String,
+    store_endpoints: String,
+    cloud_identity: bool,
+    session_defaults: String,
+    parallelism: Number,
+    memory_limit: Number,
+    disk_cache: Number,
+    barrier_interval: String,
+    checkpoint_interval: String,
+    time_travel_retention: String,
+    error_retention: String,
+    backfill_rows: Number,
+    roles: String,
+    meta: String,
+    listen: String,
+    advertise: String,
+    cluster_cert: String,
+    cluster_key: String,
+    cluster_ca: String,
+    tls_cert: String,
+    tls_key: String,
+    tls_client_ca: String,
+    root_password: String,
+    allow_anybody: bool,
+    restore: String,
+    paused: bool,
+    log: String,
+}
+
+/// A number, or a text that holds one: files may write either.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(untagged)]
+enum Number {
+    Plain(u64),
+    Text(String),
+}
+
+impl Number {
+    fn text(&self) -> String {
+        match self {
+            Number::Plain(n) => n.to_string(),
+            Number::Text(text) => text.clone(),
+        }
+    }
+}
+
+/// Reads a literal password, or the first line of `@FILE`.
+fn password(text: &str) -> Result<Option<String>, ConfigError> {
+    let found = match text.strip_prefix('@') {
+        None => text.to_owned(),
+        Some(file) => {
+            let read = std::fs::read_to_string(file).map_err(|e| ConfigError(format!("root_password cannot be read from {file}: {e}")))?;
+            let line = read.lines().next().unwrap_or_default().to_owned();
+            if line.is_empty() {
+                return Err(ConfigError(format!("root_password: the first line of {file} is empty")));
+            }
+            line
+        }
+    };
+    Ok(Some(found).filter(|password| !password.is_empty()))
+}
+
+pub(super) fn defaults() -> RawSettings {
+    let cores = std::thread::available_parallelism().map_or(1, |n| n.get() as u64);
+    RawSettings {
+        data_dir: "./eddyline-data".into(),
+        store_url: String::new(),
+        pg_listen: "127.0.0.1:4566".into(),
+        http_listen: "127.0.0.1:4567".into(),
+        http_hosts: String::new(),
+        http_origins: String::new(),
+        file_roots: String::new(),
+        store_endpoints: String::new(),
+        cloud_identity: false,
+        session_defaults: String::new(),
+        parallelism: Number::Plain(cores),
+        memory_limit: Number::Plain(machine::memory_bytes("/".as_ref()) / 2),
+        disk_cache: Number::Plain(0),
+        barrier_interval: "100ms".into(),
+        checkpoint_interval: "1s".into(),
+        time_travel_retention: "0s".into(),
+        error_retention: "30d".into(),
+        backfill_rows: Number::Plain(4096),
+        roles: String::new(),
+        meta: String::new(),
+        listen: "127.0.0.1:4568".into(),
+        advertise: String::new(),
+        cluster_cert: String::new(),
+        cluster_key: String::new(),
+        cluster_ca: String::new(),
+        tls_cert: String::new(),
+        tls_key: String::new(),
+        tls_client_ca: String::new(),
+        root_password: String::new(),
+        allow_anybody: false,
+        restore: String::new(),
+        paused: false,
+        log: "info".into(),
+    }
+}
+
+fn list(text: &str) -> Vec<String> {
+    text.split(',').map(|t| t.trim().to_owned()).filter(|t| !t.is_empty()).collect()
+}
+
+/// Parses `name=value;name=value`. The session layer validates the names.
+fn session_defaults(text: &str) -> Result<Vec<(String, String)>, ConfigError> {
+    let settings = text.split(';').map(str::trim).filter(|s| !s.is_empty());
+    let pair = |setting: &str| match setting.split_once('=') {
+        Some((name, value)) => Ok((name.trim().to_owned(), value.trim().to_owned())),
+        None => Err(ConfigError(format!("session_defaults must have the form statement_timeout=1min;lock_timeout=10s, not {setting}"))),
+    };
+    settings.map(pair).collect()
+}
+
+impl RawSettings {
+    pub(super) fn resolve(&self) -> Result<Config, ConfigError> {
+        let parallelism = number("parallelism", &self.parallelism.text())?;
+        if !(1..=256).contains(&parallelism) {
+            return Err(ConfigError(format!("parallelism must be between 1 and 256, not {parallelism}")));
+        }
+        let memory_limit_bytes = size("memory_limit", &self.memory_limit.text())?;
+        if memory_limit_bytes < 64 << 20 {
+            return Err(ConfigError("memory_limit must be at least 64MiB".into()));
+        }
+        let backfill_rows = number("backfill_rows", &self.backfill_rows.text())?;
+        if !(1..=1 << 20).contains(&backfill_rows) {
+            return Err(ConfigError(format!("backfill_rows must be between 1 and {}, not {backfill_rows}", 1 << 20)));
+        }
+        let cluster = self.cluster()?;
+        if cluster.is_some() && self.store_url.is_empty() {
+            return Err(ConfigError("a cluster node needs store_url: the object store that all nodes share".into()));
+        }
+        let data_dir = PathBuf::from(&self.data_dir);
+        let store_url = match self.store_url.as_str() {
+            "" => data_dir.join("store").display().to_string(),
+            url => url.to_owned(),
+        };
+        Ok(Config {
+            store_url,
+            data_dir,
+            pg_listen: address("pg_listen", &self.pg_listen)?,
+            http_listen: address("http_listen", &self.http_listen)?,
+            http_hosts: list(&self.http_hosts),
+            http_origins: list(&self.http_origins),
+            access: Access {
+                file_roots: list(&self.file_roots).into_iter().map(PathBuf::from).collect(),
+                store_endpoints: list(&self.store_endpoints),
+                cloud_identity: self.cloud_identity,
+            },
+            tls: self.client_tls()?,
+            root_password: password(&self.root_password)?,
+            allow_anybody: self.allow_anybody,
+            session_defaults: session_defaults(&self.session_defaults)?,
+            parallelism: parallelism as u32,
+            memory_limit_bytes,
+            disk_cache_bytes: size("disk_cache", &self.disk_cache.text())?,
+            barrier_interval: time("barrier_interval", &self.barrier_interval)?,
+            checkpoint_interval: time("checkpoint_interval", &self.checkpoint_interval)?,
+            time_travel_retention: duration("time_travel_retention", &self.time_travel_retention)?,
+            error_retention: duration("error_retention", &self.error_retention)?,
+            backfill_rows: backfill_rows as usize,
+            cluster,
+            restore: (!self.restore.is_empty()).then(|| self.restore.clone()),
+            paused: self.paused,
+            log: self.log.clone(),
+        })
+    }
+
+    fn cluster(&self) -> Result<Option<ClusterConfig>, ConfigError> {
+        let (roles, meta) = (list(&self.roles), list(&self.meta));
+        if roles.is_empty() && meta.is_empty() {
+            return Ok(None);
+        }
+        if roles.is_empty() {
+            return Err(ConfigError("roles must be set when meta is set".into()));
+        }
+        if meta.is_empty() {
+            return Err(ConfigError("a cluster node needs meta: the addresses of the meta nodes, e.g. a:4568,b:4568,c:4568".into()));
+        }
+        let roles = roles.iter().map(|r| r.parse().map_err(ConfigError)).collect::<Result<_, _>>()?;
+        let advertise = if self.advertise.is_empty() { self.listen.clone() } else { self.advertise.clone() };
+        Ok(Some(ClusterConfig { roles, meta, listen: address("listen", &self.listen)?, advertise, tls: self.tls_files()? }))
+    }
+
+    fn client_tls(&self) -> Result<Option<ClientTls>, ConfigError> {
+        let file = |text: &String| (!text.is_empty()).then(|| PathBuf::from(text));
+        match (file(&self.tls_cert), file(&self.tls_key), file(&self.tls_client_ca)) {
+            (None, None, None) => Ok(None),
+            (Some(certificate), Some(key), authority) => Ok(Some(ClientTls { certificate, key, authority })),
+            _ => Err(ConfigError("TLS with clients needs both tls_cert and tls_key".into())),
+        }
+    }
+
+    fn tls_files(&self) -> Result<Option<TlsFiles>, ConfigError> {
+        let files = [&self.cluster_cert, &self.cluster_key, &self.cluster_ca];
+        if files.iter().all(|f| f.is_empty()) {
+            return Ok(None);
+        }
+        if files.iter().any(|f| f.is_empty()) {
+            return Err(ConfigError("TLS between nodes needs all of cluster_cert, cluster_key and cluster_ca".into()));
+        }
+        let [certificate, key, authority] = files.map(PathBuf::from);
+        Ok(Some(TlsFiles { certificate, key, authority }))
+    }
+}
