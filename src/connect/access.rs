@@ -42,7 +42,7 @@ impl Access {
             }
             if !owner.is_superuser() && !owner.borrows_file(declared, option) {
                 return Err(refused(&format!("permission denied to read the file of option \"{option}\" with the server's own access"))
-                    .with_hint("Only superusers may, or a connection that a superuser owns."));
+                    .with_hint("Use a superuser, or a connection that a superuser owns."));
             }
             self.check_whole_file(&path)?;
         }
@@ -65,7 +65,7 @@ impl Access {
         let options = url_options(&place.store_url)?;
         let option = |name: &str| options.get(name).filter(|value| !value.is_empty());
         if place.store_url.starts_with("s3:") && !brings_own_key(&place)? && !self.cloud_identity {
-            return Err(refused("a path without a key would use the server's own identity in the cloud").with_hint(
+            return Err(refused("a path without credentials would use the server's own identity in the cloud").with_hint(
                 "Give access_key_id and secret_access_key, or anonymous=true for a public bucket; --cloud-identity allows it.",
             ));
         }
@@ -76,7 +76,7 @@ impl Access {
             Some(endpoint) if !is_superuser && !is_known(endpoint) => {
                 let endpoint = options::redacted("s3.endpoint_url", endpoint);
                 Err(refused(&format!("the object store {endpoint} is not among those that users may read"))
-                    .with_hint("Superusers may read it, and everybody if the server's --store-endpoints names it."))
+                    .with_hint("Add it to --store-endpoints to allow it for non-superusers."))
             }
             _ => Ok(()),
         }

@@ -43,7 +43,7 @@ pub(crate) fn of_source(spec: &ConnectorSpec) -> Result<Common> {
     let on_error = match own.options.remove("on_error").as_deref() {
         None | Some("record") => OnError::Record,
         Some("stop") => OnError::Stop,
-        Some(other) => return Err(invalid("on_error", other, "'record', or 'stop' if a bad record is to stop the source")),
+        Some(other) => return Err(invalid("on_error", other, "'record', or 'stop' to stop the source at a bad record")),
     };
     Ok(Common { limit: take_limit(&mut own, SOURCE_LIMIT)?, on_error, own })
 }

@@ -83,7 +83,7 @@ pub(crate) fn read_schema(kind: &str, location: &str, allow: &dyn Fn(&Path) -> R
     let is_named = |path: &Path, extension: &str| path.extension().is_some_and(|own| own == extension);
     let is_descriptor = kind == "PROTOBUF" && eddyline_formats::protobuf::is_descriptor(&source.bytes);
     if !is_descriptor && !is_named(path, if kind == "AVRO" { "avsc" } else { "proto" }) {
-        return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("{location} is no schema file"))
+        return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("{location} is not a schema file"))
             .with_hint("Name an .avsc file, a .proto file, or a descriptor from protoc --include_imports --descriptor_set_out."));
     }
     let mut wanted = if kind == "PROTOBUF" && !is_descriptor { eddyline_formats::protobuf::imports(&source.bytes)? } else { Vec::new() };

@@ -44,7 +44,7 @@ fn find(name: &str) -> Result<Arc<Vec<RecordBatch>>> {
         .lock()
         .get(name)
         .cloned()
-        .ok_or_else(|| Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("no chunks were put into memory under the name \"{name}\"")))
+        .ok_or_else(|| Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("no chunks are preloaded under the name \"{name}\"")))
 }
 
 /// Checks options and that the chunks have the source's columns.

@@ -111,12 +111,12 @@ impl SchemaRegistry {
     }
 
     fn id_of(&self, found: &Value) -> Result<u32> {
-        found["id"].as_u64().and_then(|id| u32::try_from(id).ok()).ok_or_else(|| self.unavailable("it answers without the ID of a schema"))
+        found["id"].as_u64().and_then(|id| u32::try_from(id).ok()).ok_or_else(|| self.unavailable("the response has no schema ID"))
     }
 
     /// Resolves the references of a response, depth first.
     async fn resolve(&self, found: &Value, kind: Option<&str>) -> Result<Result<SchemaSource>> {
-        let text = |found: &Value| found["schema"].as_str().map(Vec::from).ok_or_else(|| self.unavailable("it answers without a schema"));
+        let text = |found: &Value| found["schema"].as_str().map(Vec::from).ok_or_else(|| self.unavailable("the response has no schema"));
         let references = |found: &Value| found["references"].as_array().into_iter().flatten().rev().cloned().collect::<Vec<_>>();
         let bytes = text(found)?;
         let unnamed = kind.filter(|_| !matches!(bytes.trim_ascii_start().first(), Some(b'{' | b'[' | b'"'))).unwrap_or("AVRO");

@@ -43,7 +43,7 @@ impl Vault {
 
     /// Uses the given key.
     pub fn of_key(key: &[u8]) -> Result<Self> {
-        let sealing = UnboundKey::new(&AES_256_GCM, key).map_err(|_| Error::corruption("the key of secrets does not have 32 bytes"))?;
+        let sealing = UnboundKey::new(&AES_256_GCM, key).map_err(|_| Error::corruption("the encryption key for secrets must be 32 bytes long"))?;
         // Each purpose has a key of its own.
         let signing = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), b"signing");
         Ok(Vault { key: LessSafeKey::new(sealing), signing: hmac::Key::new(hmac::HMAC_SHA256, signing.as_ref()) })
@@ -56,7 +56,7 @@ impl Vault {
 
     /// Reads a key file, creating it if missing.
     pub fn key_of(path: &Path) -> Result<Vec<u8>> {
-        let io = |e: std::io::Error| Error::user(SqlState::IO_ERROR, format!("the key of secrets, {}: {e}", path.display()));
+        let io = |e: std::io::Error| Error::user(SqlState::IO_ERROR, format!("could not access the secrets key file {}: {e}", path.display()));
         match std::fs::read(path) {
             Err(e) if e.kind() == ErrorKind::NotFound => {
                 let key = Self::new_key()?;

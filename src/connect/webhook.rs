@@ -86,7 +86,7 @@ impl WebhookSpec {
             (None, None) => None,
             (Some(header), Some(secret)) => Some(Signature { header: header.to_lowercase(), prefix, secret, scheme }),
             _ => {
-                return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, "signature.header and signature.secret belong together"));
+                return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, "signature.header and signature.secret must be set together"));
             }
         };
         Ok(WebhookSpec { signature, json })
@@ -94,7 +94,7 @@ impl WebhookSpec {
 
     fn check<'h>(&self, header: impl Fn(&str) -> Option<&'h str>, body: &[u8]) -> Result<()> {
         let Some(wanted) = &self.signature else { return Ok(()) };
-        let refused = |why: &str| Error::user(SqlState("28000"), format!("the request is not signed as it should be: {why}"));
+        let refused = |why: &str| Error::user(SqlState("28000"), format!("invalid webhook signature: {why}"));
         let given = header(&wanted.header).ok_or_else(|| refused(&format!("header {} is missing", wanted.header)))?;
         let given = given
             .strip_prefix(&wanted.prefix)
@@ -106,7 +106,7 @@ impl WebhookSpec {
                 hmac::verify(&key, given.as_bytes(), hmac::sign(&key, wanted.secret.as_bytes()).as_ref()).is_ok()
             }
             Scheme::Standard => {
-                let (id, seconds) = header("webhook-id").zip(header("webhook-timestamp")).ok_or_else(|| refused("it has no id or time"))?;
+                let (id, seconds) = header("webhook-id").zip(header("webhook-timestamp")).ok_or_else(|| refused("header webhook-id or webhook-timestamp is missing"))?;
                 let now = clock::unix_millis() / 1000;
                 if !seconds.parse::<u64>().is_ok_and(|s| s.abs_diff(now) <= OLDEST_SECONDS) {
                     return Err(refused("it is too old, or from the future"));
@@ -123,7 +123,7 @@ impl WebhookSpec {
                 tags.into_iter().flatten().any(|tag| hmac::verify(&key, body, &tag).is_ok())
             }
         };
-        if is_right { Ok(()) } else { Err(refused("the signature is another one")) }
+        if is_right { Ok(()) } else { Err(refused("the signature does not match")) }
     }
 }
 
@@ -243,7 +243,7 @@ mod tests {
         let header = |value: &'static str| move |name: &str| (name == "x-hub-signature-256").then_some(value);
         let error = webhook_rows(&signed, header(right), b"Hello, World!").unwrap_err();
         assert_eq!(error.sqlstate(), SqlState::INVALID_TEXT, "{error}");
-        for (headers, why) in [("sha256=00", "another one"), (&right[7..], "does not begin"), ("sha256=xyz", "another one")] {
+        for (headers, why) in [("sha256=00", "does not match"), (&right[7..], "does not begin"), ("sha256=xyz", "does not match")] {
             let error = webhook_rows(&signed, header(headers), b"Hello, World!").unwrap_err();
             assert!(error.sqlstate().0 == "28000" && error.to_string().contains(why), "{error}");
         }

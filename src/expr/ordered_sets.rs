@@ -78,7 +78,7 @@ impl AggregateUDFImpl for OrderedSet {
                     ColumnarValue::Array(_) => return Err(failure("percentile_disc() takes a constant fraction")),
                 };
                 let ScalarValue::Float64(fraction) = value.cast_to(&DataType::Float64)? else {
-                    return Err(failure("a fraction is a number"));
+                    return Err(failure("the fraction must be a number"));
                 };
                 if let Some(f) = fraction.filter(|f| !(0.0..=1.0).contains(f)) {
                     return Err(failure(&format!("percentile value {f} is not between 0 and 1")));

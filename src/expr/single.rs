@@ -35,7 +35,7 @@ impl ScalarUDFImpl for Single {
 
     fn invoke_with_args(&self, mut args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let rows = args.args[0].to_array(args.number_rows)?;
-        let Some(rows) = rows.as_primitive_opt::<Int64Type>() else { return exec_err!("rows are counted by a bigint") };
+        let Some(rows) = rows.as_primitive_opt::<Int64Type>() else { return exec_err!("the row count must be a bigint") };
         if arrow::compute::max(rows).is_some_and(|most| most > 1) {
             let message = "more than one row returned by a subquery used as an expression";
             return Err(DataFusionError::External(Box::new(Error::user(SqlState::CARDINALITY_VIOLATION, message))));

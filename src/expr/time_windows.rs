@@ -55,7 +55,7 @@ fn bound(of: &DataType) -> Result<DataType> {
         DataType::Timestamp(..) => Ok(of.clone()),
         DataType::Date32 | DataType::Null => Ok(TIMESTAMP),
         other => {
-            let message = format!("a window is over a column of times, not of type {}", crate::pg_types::name(other));
+            let message = format!("the time column of a window must be a date or timestamp, not of type {}", crate::pg_types::name(other));
             Err(external(Error::user(SqlState::DATATYPE_MISMATCH, message)))
         }
     }
@@ -213,7 +213,7 @@ impl TimeWindow {
         let is_constant = spans.iter().all(|span| matches!(span, ColumnarValue::Scalar(_)));
         let one = |arg: &ColumnarValue| {
             let array = arg.to_array(if is_constant { 1 } else { args.number_rows })?;
-            let wrong = || external(Error::user(SqlState::DATATYPE_MISMATCH, "the size of a window is an INTERVAL"));
+            let wrong = || external(Error::user(SqlState::DATATYPE_MISMATCH, "the size of a window must be an INTERVAL"));
             array.as_primitive_opt::<IntervalMonthDayNanoType>().cloned().ok_or_else(wrong)
         };
         let spans = spans.iter().map(one).collect::<Result<Vec<_>>>()?;

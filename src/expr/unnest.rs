@@ -30,7 +30,7 @@ impl Unnesting {
     /// Starts on `rows` rows. Each column comes with whether it is unnested.
     pub fn new(columns: Vec<(ArrayRef, bool)>, rows: usize) -> Result<Self> {
         let lists = columns.iter().filter(|(_, is_list)| *is_list).map(|(column, _)| column.as_list_opt::<i32>().cloned());
-        let lists = lists.collect::<Option<_>>().ok_or_else(|| Error::internal("only lists have elements"))?;
+        let lists = lists.collect::<Option<_>>().ok_or_else(|| Error::internal("cannot unnest a column that is not a list"))?;
         Ok(Unnesting { columns, lists, rows, row: 0, element: 0 })
     }
 

@@ -248,7 +248,7 @@ impl Known {
                 None => return Ok(Some(Record::Protobuf(reader, reader.default_message(self.message_name())?, bytes))),
             },
             (MessageEncoding::Schema { .. }, _) => {
-                let missing = "the message does not begin with the ID of a schema, as those of a registry's clients do";
+                let missing = "the message does not begin with the ID of a schema (schema registry wire format)";
                 let (id, body) = unframed(bytes).ok_or_else(|| Error::user(SqlState::INVALID_TEXT, missing))?;
                 (self.schema(id)?, body)
             }
@@ -271,7 +271,7 @@ impl Known {
         if self.settings.format == Format::Plain || row.missing_key().next().is_none() {
             return Ok(());
         }
-        let missing = || Error::user(SqlState::NOT_NULL_VIOLATION, "the message has no key, which says which row it is about");
+        let missing = || Error::user(SqlState::NOT_NULL_VIOLATION, "the message has no key to identify its row");
         row.want_only_key();
         self.key(message.key.ok_or_else(missing)?, producer, row, scratch)
     }
@@ -324,7 +324,7 @@ impl Known {
         match operation {
             Operation::Message => {}
             Operation::Truncate if !message.is_ordered => {
-                let error = Error::unsupported("TRUNCATE was not applied: it has no place among the events of other partitions");
+                let error = Error::unsupported("TRUNCATE was not applied: it cannot be ordered against the events of other partitions");
                 return Err(error.with_hint("Delete the old rows by hand, or use a topic with one partition.").into());
             }
             Operation::Truncate => columns.append(|row| {

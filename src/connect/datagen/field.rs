@@ -288,7 +288,7 @@ impl Field {
                 let values = values.ok_or_else(|| Error::user(SqlState::DATETIME_OVERFLOW, "a generated timestamp is out of range"))?;
                 Ok(timestamps(values.into(), None, *unit, zone.clone()))
             }
-            other => Err(Error::internal(format!("datagen makes no times of type {other}"))),
+            other => Err(Error::internal(format!("datagen cannot generate times of type {other}"))),
         }
     }
 

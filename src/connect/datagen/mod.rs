@@ -53,7 +53,7 @@ impl Datagen {
     pub fn parse(spec: &ConnectorSpec) -> Result<Self> {
         check_types(&spec.columns)?;
         if !matches!(spec.format.as_str(), "" | "plain" | "native") || !matches!(spec.encode.as_str(), "" | "json" | "native") {
-            return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, "connector \"datagen\" makes rows itself and decodes nothing")
+            return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, "connector \"datagen\" generates rows and does not support this format")
                 .with_hint("Use FORMAT PLAIN ENCODE JSON, or leave the clause out."));
         }
         Options::new(&spec.encode_options).finish("ENCODE of connector \"datagen\"")?;

@@ -78,9 +78,9 @@ async fn lines(opener: &Opener, columns: &Columns) -> Result<Lines> {
         }
         FileEncoding::Csv(_) | FileEncoding::Avro | FileEncoding::Parquet => {}
     }
-    let gone = || Error::user(SqlState::IO_ERROR, "the file is gone, and with it the names of its fields");
+    let gone = || Error::user(SqlState::IO_ERROR, "the file no longer exists, so its header cannot be read");
     if !opener.spec.place.pattern.matches(&opener.name) {
-        return Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, "the file is not one of the source's"));
+        return Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, "the file does not belong to the source"));
     }
     let (info, head) = opener.find().await?.ok_or_else(gone)?;
     match opener.text_start(info.size_bytes, &head, true, columns).await? {

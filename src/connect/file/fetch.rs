@@ -47,7 +47,7 @@ pub(crate) async fn patiently<T, F: Future<Output = Result<T>>>(
         *store.outage.lock() = answer.as_ref().err().map(|error| format!("{what}: {error}"));
         match answer {
             Err(e) if e.kind() == ErrorKind::Unavailable => {
-                tracing::warn!(error = crate::redact::for_log(&e), "{what}: the object store is away, trying again");
+                tracing::warn!(error = crate::redact::for_log(&e), "{what}: object store unavailable; retrying");
                 clock::sleep(pause).await;
                 pause = (pause * 2).min(LONGEST_PAUSE);
             }

@@ -161,7 +161,7 @@ impl ParquetFile {
         let Some(batch) = self.rest.take() else {
             self.state.done = true;
             return if self.state.at < self.total_rows {
-                Err(unreadable("it has fewer rows than it says"))
+                Err(unreadable("it has fewer rows than its footer declares"))
             } else {
                 Ok(RecordBatch::new_empty(self.schema.clone()))
             };

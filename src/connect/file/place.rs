@@ -53,7 +53,7 @@ impl Place {
             Some((scheme, _)) if !matches!(scheme, "s3" | "memory") => return Err(wrong("a path, fs:///dir/.. or s3://bucket/..")),
             Some((scheme, rest)) => {
                 let (place, query) = rest.split_at(query_start(rest));
-                let (bucket, names) = place.split_once('/').ok_or_else(|| wrong("a URL with names behind the bucket"))?;
+                let (bucket, names) = place.split_once('/').ok_or_else(|| wrong("a URL with a path after the bucket"))?;
                 (format!("{scheme}://{bucket}{query}"), format!("{scheme}://{bucket}/"), names.to_owned())
             }
         };

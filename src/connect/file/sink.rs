@@ -47,7 +47,7 @@ pub(crate) struct FileWriter {
 }
 
 fn overtaken() -> Error {
-    Error::unavailable("another writer of the sink has gone on")
+    Error::unavailable("the sink writer was fenced by another writer")
 }
 
 impl FileWriter {
@@ -100,7 +100,7 @@ impl FileWriter {
                     return Ok(());
                 }
                 let encoded = spawn::blocking(move || output.encode(&arrow::compute::take_record_batch(&rows, &UInt32Array::from(picks))?));
-                let bytes = encoded.await.map_err(|error| Error::internal(format!("encoding a file ended: {error}")))??;
+                let bytes = encoded.await.map_err(|error| Error::internal(format!("could not encode a file: {error}")))??;
                 objects.put(&name, bytes.into()).await?;
                 if failpoint::hit("file_sink.written") { Err(Error::unavailable("fail point file_sink.written")) } else { Ok(()) }
             }

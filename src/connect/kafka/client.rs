@@ -131,7 +131,7 @@ pub(crate) fn settings(connection: &Connection, ours: &[(&str, &str)]) -> Result
     config.create_native_config().map_err(|e| {
         let message = match &e {
             KafkaError::ClientConfig(_, why, name, _) => format!("invalid value for option \"properties.{name}\": {why}"),
-            other => format!("the settings of the Kafka client are refused: {other}"),
+            other => format!("invalid Kafka client settings: {other}"),
         };
         Error::user(SqlState::INVALID_PARAMETER_VALUE, message)
     })?;
@@ -155,7 +155,7 @@ pub(crate) const CONSUMER: [(&str, &str); 8] = [
 
 /// The error for a client that cannot be created.
 pub(crate) fn refused(error: KafkaError) -> Error {
-    Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("no Kafka client can be made with these options: {error}"))
+    Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("could not create a Kafka client: {error}"))
 }
 
 /// A consumer without partitions. Requires a Tokio runtime.

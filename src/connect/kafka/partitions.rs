@@ -81,7 +81,7 @@ fn verdict(saved: i64, Evidence { low, high, first, last }: Evidence) -> Verdict
 
 /// Chooses start offsets. A partition resumes at its saved offset if its log is unchanged.
 pub(super) fn places(consumer: &Consumer, spec: &KafkaSpec, wanted: &[(i32, Option<Saved>)], start: &Start) -> Result<Vec<Place>> {
-    let failed = |e| consumer.context().unavailable("Kafka does not tell its offsets", &e);
+    let failed = |e| consumer.context().unavailable("could not fetch offsets from Kafka", &e);
     let ends =
         wanted.iter().map(|(partition, _)| Ok((*partition, consumer.fetch_watermarks(&spec.topic, *partition, TIMEOUT).map_err(failed)?)));
     let ends: BTreeMap<i32, (i64, i64)> = ends.collect::<Result<_>>()?;
@@ -122,7 +122,7 @@ pub(super) fn places(consumer: &Consumer, spec: &KafkaSpec, wanted: &[(i32, Opti
             (None, Start::Latest) => place(high, None),
             (None, Start::Offsets(given)) => match given.get(&partition) {
                 Some(offset) if (low..=high).contains(offset) => place(*offset, None),
-                Some(offset) => place(low, Some(format!("offset {offset} is not there: the partition has {low} to {high}"))),
+                Some(offset) => place(low, Some(format!("offset {offset} is out of range: the partition has {low} to {high}"))),
                 None => place(low, None),
             },
             (None, Start::Time(time)) => place(from_time(partition, *time)?, None),
@@ -152,7 +152,7 @@ fn compare(
         .set("fetch.queue.backoff.ms", "10");
     let probe: BaseConsumer<Reasons> =
         config.set("max.partition.fetch.bytes", "65536").create_with_context(Reasons::default()).map_err(refused)?;
-    let failed = |e| probe.context().unavailable("Kafka does not give a message that was read before", &e);
+    let failed = |e| probe.context().unavailable("could not fetch a previously read message from Kafka", &e);
     let mut list = TopicPartitionList::new();
     for (partition, (offset, _)) in &open {
         list.add_partition_offset(&spec.topic, *partition, Offset::Offset(*offset)).map_err(failed)?;

@@ -142,7 +142,7 @@ impl KafkaReader {
             return self.start_over();
         };
         (self.rows.is_ordered, self.has_looked) = (partitions == 1, true);
-        let failed = |e| Error::internal(format!("the Kafka client refuses a partition: {e}"));
+        let failed = |e| Error::internal(format!("could not assign a Kafka partition: {e}"));
         let mut list = TopicPartitionList::new();
         for Place { partition, offset, gap, marks } in found {
             list.add_partition_offset(&self.spec.topic, partition, Offset::Offset(offset)).map_err(failed)?;
@@ -171,7 +171,7 @@ impl KafkaReader {
         for partition in std::mem::take(&mut self.assigned).into_keys() {
             list.add_partition(&self.spec.topic, partition);
         }
-        let failed = |e| Error::internal(format!("the Kafka client keeps a partition: {e}"));
+        let failed = |e| Error::internal(format!("could not unassign a Kafka partition: {e}"));
         if list.count() > 0 {
             self.consumer()?.incremental_unassign(&list).map_err(failed)?;
         }
@@ -273,7 +273,7 @@ impl KafkaReader {
     /// Fetches the schema of the held message, then decodes it.
     async fn learn(&mut self, id: u32) {
         if let Err(error) = self.rows.learn(id, self.outage.is_some()).await {
-            tracing::warn!(topic = self.spec.topic, error = crate::redact::for_log(&error), "kafka: a schema is asked for again");
+            tracing::warn!(topic = self.spec.topic, error = crate::redact::for_log(&error), "kafka: could not fetch a schema; retrying");
             self.outage = Some(error.to_string());
             return;
         }
@@ -344,13 +344,13 @@ fn report(consumer: &Consumer, topic: &str, positions: &BTreeMap<i32, Saved>) {
     let mut list = TopicPartitionList::new();
     for (partition, saved) in positions {
         if let Err(error) = list.add_partition_offset(topic, *partition, Offset::Offset(saved.offset)) {
-            tracing::debug!(%error, "kafka: an offset is not reported");
+            tracing::debug!(%error, "kafka: could not commit an offset");
         }
     }
     if list.count() > 0
         && let Err(error) = consumer.commit(&list, CommitMode::Async)
     {
-        tracing::debug!(%error, "kafka: offsets are not reported");
+        tracing::debug!(%error, "kafka: could not commit offsets");
     }
 }
 

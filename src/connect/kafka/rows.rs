@@ -99,7 +99,7 @@ impl MessageRows {
     /// Makes one attempt to fetch a schema. The error says why the message must keep waiting. Cancel-safe.
     pub(super) async fn learn(&mut self, id: u32, is_repeated: bool) -> Result<()> {
         let schemas = self.spec.format.schemas.clone();
-        let registry = schemas.registry.ok_or_else(|| Error::internal("a schema is wanted and there is no registry"))?;
+        let registry = schemas.registry.ok_or_else(|| Error::internal("a schema is required, but no registry is configured"))?;
         self.asking.start("ask for a schema", || async move {
             clock::sleep(if is_repeated { ASK_EVERY } else { Duration::ZERO }).await;
             registry.schema(id, schemas.kind).await

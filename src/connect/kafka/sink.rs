@@ -65,7 +65,7 @@ impl KafkaSinkSpec {
         let exactly_once = options.flag("exactly_once", true)?;
         let create = options.flag("topic.create", false)?;
         let partitions = options.number("topic.partitions", 1, 1)?;
-        let copies = options.parse::<i32>("topic.replication.factor", "a number of copies")?;
+        let copies = options.parse::<i32>("topic.replication.factor", "a number of replicas")?;
         options.finish("connector \"kafka\"")?;
         // -1 selects the broker default.
         let create = create.then_some((i32::try_from(partitions).unwrap_or(i32::MAX), copies.unwrap_or(-1)));
@@ -108,7 +108,7 @@ pub(crate) async fn reach_sink(sink: ConnectorSpec) -> Result<()> {
             if spec.exactly_once {
                 let producer = spec.producer("eddyline-check", None)?;
                 let answer = producer.init_transactions(PATIENCE);
-                answer.map_err(|e| producer.context().unavailable("Kafka takes no transactions", &e))?;
+                answer.map_err(|e| producer.context().unavailable("could not initialize Kafka transactions", &e))?;
             }
             Ok::<_, Error>(())
         });
@@ -158,7 +158,7 @@ impl KafkaWriter {
             let mut group = None;
             if spec.exactly_once {
                 let answer = producer.init_transactions(TIMEOUT);
-                answer.map_err(|e| producer.context().unavailable("Kafka begins no transactions", &e))?;
+                answer.map_err(|e| producer.context().unavailable("could not initialize Kafka transactions", &e))?;
                 let mut config = settings(&spec.connection, &CONSUMER)?;
                 let consumer = config.set("group.id", &opening.name).create_with_context(Reasons::default());
                 group = Some(consumer.map_err(refused)?);
@@ -184,7 +184,7 @@ impl Writer {
         let Some(group) = &self.group else { return Ok(None) };
         let mut asked = TopicPartitionList::new();
         asked.add_partition(&self.spec.topic, 0);
-        let answer = group.committed_offsets(asked, TIMEOUT).map_err(self.failed("Kafka does not tell what it took"))?;
+        let answer = group.committed_offsets(asked, TIMEOUT).map_err(self.failed("could not read the sink's position from Kafka"))?;
         let found = answer.find_partition(&self.spec.topic, 0).map(|p| p.offset());
         Ok(match found {
             Some(Offset::Offset(position)) => Some(position),
@@ -206,8 +206,8 @@ impl Writer {
     fn write(&self, changes: &Changes) -> Result<Written> {
         let Some(group) = &self.group else { return self.send(changes) };
         self.check_connection()?;
-        self.producer.begin_transaction().map_err(self.failed("Kafka begins no transaction"))?;
-        let failed = self.failed("Kafka commits no transaction");
+        self.producer.begin_transaction().map_err(self.failed("could not begin a Kafka transaction"))?;
+        let failed = self.failed("could not commit a Kafka transaction");
         let done = self.send(changes).and_then(|written| {
             if !matches!(written, Written::All) {
                 return self.producer.abort_transaction(TIMEOUT).map(|()| written).map_err(&failed);
@@ -236,7 +236,7 @@ impl Writer {
                 part.map(|part| bytes.extend_from_slice(part)).map(|()| start..bytes.len())
             }));
             if bytes.len() - start + RECORD_OVERHEAD > self.limit && too_large.last().is_none_or(|(last, _)| *last != row) {
-                let message = format!("the message has {} bytes, and the topic takes {}", bytes.len() - start, self.limit);
+                let message = format!("the message has {} bytes, but the topic's limit is {}", bytes.len() - start, self.limit);
                 too_large.push((row, Error::user(SqlState::LIMIT_EXCEEDED, message)));
             }
             Ok(())
@@ -247,7 +247,7 @@ impl Writer {
             return Ok(Written::RejectedRows(rejected));
         }
         let deadline = clock::now() + TIMEOUT;
-        let failed = self.failed("Kafka takes no messages");
+        let failed = self.failed("could not send messages to Kafka");
         let sent = messages.into_iter().try_for_each(|parts| {
             let [key, payload] = parts.map(|part| part.map(|range| &bytes[range]));
             let mut record = BaseRecord::<[u8], [u8]> { key, payload, ..BaseRecord::to(&self.spec.topic) };

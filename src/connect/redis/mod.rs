@@ -116,7 +116,7 @@ impl SinkWriter for RedisWriter {
         commands.push(&[b"GET", &self.position_key]);
         self.position = position_of(self.client.send(&commands).await?.first());
         if self.position < first {
-            let message = format!("Redis has {} changes of this sink, and had taken {first}", self.position);
+            let message = format!("Redis has {} changes of this sink, but {first} were delivered", self.position);
             return Err(Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, message)
                 .with_hint("It was flushed, or has lost writes in a restart or failover. Delete the sink's keys, and create it again."));
         }

@@ -28,7 +28,7 @@ impl Container {
     pub fn open(head: &[u8], columns: &[Option<String>]) -> Result<Option<Self>> {
         let Some(mut rest) = head.strip_prefix(MAGIC) else {
             check_is_text(head)?;
-            return Err(Error::user(SqlState::DATA_EXCEPTION, "the file is no Avro container file"));
+            return Err(Error::user(SqlState::DATA_EXCEPTION, "the file is not an Avro container file"));
         };
         let (schema, codec, marker) = match metadata(&mut rest) {
             Err(error) if error.message() == cut().message() => return Ok(None),

@@ -97,7 +97,7 @@ impl<'a> AvroRecord<'a> {
             let mut columns = row.names().iter().enumerate().filter(|(_, name)| name.is_some()).map(|(at, _)| at);
             let at =
                 if row.is_only_key() { Some(crate::key::only_column(row)?) } else { columns.next().filter(|_| columns.next().is_none()) };
-            cursor.set(self.of, at.ok_or_else(|| of_record(malformed("it is no record")))?, row)?;
+            cursor.set(self.of, at.ok_or_else(|| of_record(malformed("it is not a record")))?, row)?;
             return Ok(cursor.rest.len());
         };
         let (record, (binding, is_used)) = (&schema.records[record], &self.reader.bindings[record]);

@@ -185,7 +185,7 @@ impl Parser {
             "enum" => typed(Kind::Enum(name()?.into(), strings(part("symbols")?).into())),
             "fixed" => {
                 let size =
-                    part("size")?.as_u64().and_then(|size| usize::try_from(size).ok()).ok_or_else(|| wrong("a size is no number"))?;
+                    part("size")?.as_u64().and_then(|size| usize::try_from(size).ok()).ok_or_else(|| wrong("a size is not a number"))?;
                 typed(Kind::Fixed(name()?.into(), size))
             }
             "record" | "error" => {
@@ -199,7 +199,7 @@ impl Parser {
         };
         self.named.insert(name()?, named.clone());
         if let Kind::Record(at) = named.kind {
-            let fields = part("fields")?.as_array().ok_or_else(|| wrong("fields are no list"))?;
+            let fields = part("fields")?.as_array().ok_or_else(|| wrong("the fields are not an array"))?;
             self.records[at].fields = fields.iter().map(|field| self.field(field, own_space)).collect::<Result<_>>()?;
         }
         Ok(named)

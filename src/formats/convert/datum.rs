@@ -294,7 +294,7 @@ impl<'a> Datum<'a> {
     #[cold]
     pub fn mismatch(&self, type_name: &str) -> Error {
         let text = self.to_text().unwrap_or_default();
-        let message = format!("{} is no value of type {type_name}: \"{}\"", self.kind(), super::shown(text.as_bytes()));
+        let message = format!("{} is not a valid value of type {type_name}: \"{}\"", self.kind(), super::shown(text.as_bytes()));
         Error::user(SqlState::INVALID_TEXT, message)
     }
 }

@@ -115,7 +115,7 @@ impl JsonOptions {
             _ if is_digits => return Ok(None),
             _ => {
                 return wrong(
-                    "a Base64 decimal does not say its scale",
+                    "a Base64 decimal does not include its scale",
                     "Declare the column as NUMERIC(precision, scale), as in the source table.",
                 );
             }

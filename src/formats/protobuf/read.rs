@@ -198,7 +198,7 @@ impl ProtobufSchema {
             return Ok(Some(Datum::List(items)));
         }
         let entry = |entry: Datum<'a>| {
-            let Datum::Record(mut pair) = entry else { return Err(malformed("an entry of a map is no message")) };
+            let Datum::Record(mut pair) = entry else { return Err(malformed("a map entry is not a message")) };
             let value = pair.pop().map_or(Datum::Null, |(_, value)| value);
             Ok((Cow::Owned(pair.first().map_or(&Datum::Null, |(_, key)| key).to_text()?.into_owned()), value))
         };
@@ -258,5 +258,5 @@ impl ProtobufSchema {
 }
 
 fn other_type() -> Error {
-    malformed("a field is written as another type than the schema says")
+    malformed("a field's wire type does not match the schema")
 }

@@ -20,7 +20,7 @@ pub(super) fn malformed(what: &str) -> Error {
 
 #[inline]
 pub(super) fn varint(rest: &mut &[u8]) -> Result<u64> {
-    prost::encoding::decode_varint(rest).map_err(|_| malformed("a number is cut or too long"))
+    prost::encoding::decode_varint(rest).map_err(|_| malformed("a varint is truncated or too long"))
 }
 
 #[inline]

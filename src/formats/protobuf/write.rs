@@ -40,7 +40,7 @@ fn message_text(name: &str, fields: &Fields, indent: &str) -> Result<String> {
                 &nested
             }
             DataType::List(_) | DataType::LargeList(_) => {
-                let error = Error::unsupported(format!("column \"{}\" nests arrays or maps, which Protobuf cannot", field.name()));
+                let error = Error::unsupported(format!("column \"{}\" nests arrays or maps, which Protobuf does not support", field.name()));
                 return Err(error.with_hint("Convert it with to_jsonb()."));
             }
             _ => "string",

@@ -189,7 +189,7 @@ impl<P: LogPosition> Log<P> {
 
     /// Cancel-safe.
     pub async fn next(&mut self) -> Result<Transaction<P::Step>> {
-        self.transactions.recv().await.unwrap_or_else(|| Err(Error::internal("the reader of the log ended")))
+        self.transactions.recv().await.unwrap_or_else(|| Err(Error::internal("the replication log reader exited")))
     }
 
     /// Whether `next` has to wait.

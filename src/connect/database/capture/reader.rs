@@ -192,7 +192,7 @@ impl<D: Database> Capture<D> {
             self.flush(true).await?;
             if self.is_lost && self.is_incomplete() {
                 // The rest of the transaction will never come.
-                self.context.host.set_incomplete(false).await.unwrap_or_else(|error| tracing::warn!(%error, "readers still wait"));
+                self.context.host.set_incomplete(false).await.unwrap_or_else(|error| tracing::warn!(%error, "could not release waiting readers"));
             }
             clock::sleep(TICK.min(wait)).await;
         }

@@ -285,7 +285,7 @@ impl<D: Database> Capture<D> {
     }
 
     async fn forward_chunk(&mut self, id: ObjectId, chunk: Option<Chunk>, copier: &mut Copier<D>) -> Result<()> {
-        let table = self.tables.get_mut(&id).ok_or_else(|| Error::internal("a table has gone during its chunk"))?;
+        let table = self.tables.get_mut(&id).ok_or_else(|| Error::internal("a table was removed during a snapshot chunk"))?;
         if table.state.phase == Phase::Pending {
             let state = &mut table.state;
             (state.phase, state.follows, state.is_requested) = (Phase::Copying(Vec::new()), true, false);

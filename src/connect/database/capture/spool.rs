@@ -65,7 +65,7 @@ pub(crate) struct Spool {
 }
 
 fn io_error(error: std::io::Error) -> Error {
-    Error::user(SqlState::IO_ERROR, format!("a large transaction cannot be held in a temporary file: {error}"))
+    Error::user(SqlState::IO_ERROR, format!("could not spill a large transaction to a temporary file: {error}"))
 }
 
 impl Spool {

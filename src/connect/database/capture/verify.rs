@@ -237,7 +237,7 @@ impl<D: Database> Sides<'_, D> {
                 }
             }
         }
-        Err(try_again("it has no key and is written without a pause"))
+        Err(try_again("it has no key and is written continuously"))
     }
 
     async fn pin_behind(&mut self, id: ObjectId, snapshot: &D::Position) -> Result<D::Position> {

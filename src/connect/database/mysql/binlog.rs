@@ -133,7 +133,7 @@ impl Decoder {
                 }
                 Some(EventData::QueryEvent(query)) => return self.statement(&query),
                 Some(EventData::RowsEvent(rows)) => {
-                    self.change(&rows, events.get_tme(rows.table_id()).ok_or_else(|| undecodable("rows come without their table"))?)?;
+                    self.change(&rows, events.get_tme(rows.table_id()).ok_or_else(|| undecodable("a row event has no table map"))?)?;
                 }
                 _ => {
                     return Err(not_ready(

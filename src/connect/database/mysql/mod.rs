@@ -164,7 +164,7 @@ impl Database for Source {
             }
             if packet.bytes.len() >= PACKET_BYTES || row.is_none() && packet.rows > 0 {
                 let full = std::mem::replace(&mut packet, Packet { bytes: header.clone(), rows: 0 });
-                out.send(full).await.map_err(|_| Error::cancelled("the snapshot is not wanted any more"))?;
+                out.send(full).await.map_err(|_| Error::cancelled("the snapshot was cancelled"))?;
             }
             match row {
                 Some(row) => last_row = Some(row),

@@ -77,7 +77,7 @@ impl FromStr for GtidPosition {
                 }
                 let (first, last) = item.split_once('-').unwrap_or((item, item));
                 let range = first.parse().ok().zip(last.parse().ok());
-                set.add(&origin, range.ok_or_else(|| Error::corruption(format!("\"{text}\" is no set of GTIDs")))?);
+                set.add(&origin, range.ok_or_else(|| Error::corruption(format!("\"{text}\" is not a valid GTID set")))?);
             }
         }
         Ok(set)

@@ -80,7 +80,7 @@ pub(super) fn take<const N: usize>(body: &mut &[u8]) -> Result<[u8; N]> {
 
 /// Consumes a NUL-terminated string.
 pub(super) fn take_text(body: &mut &[u8]) -> Result<String> {
-    let end = memchr::memchr(0, body).ok_or_else(|| malformed("a text without an end"))?;
+    let end = memchr::memchr(0, body).ok_or_else(|| malformed("an unterminated string"))?;
     let text = String::from_utf8_lossy(&body[..end]).into_owned();
     *body = &body[end + 1..];
     Ok(text)
@@ -102,7 +102,7 @@ impl Messages {
             let unread = &self.buffer[self.at..];
             let length = unread.get(1..5).map_or(4, |bytes| u32::from_be_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]) as usize);
             if !(4..=self.max_bytes).contains(&length) {
-                return Err(malformed("a message of an impossible length"));
+                return Err(malformed("a message with an invalid length"));
             }
             if unread.len() > length {
                 let start = self.at;
@@ -139,7 +139,7 @@ impl Requests {
             self.0.write_all(&message).await?;
             self.0.flush().await
         };
-        clock::timeout(timeout, writing).await.ok_or_else(|| lost("the server does not read"))?.map_err(lost)
+        clock::timeout(timeout, writing).await.ok_or_else(|| lost("timeout while sending"))?.map_err(lost)
     }
 }
 
@@ -213,7 +213,7 @@ impl Client {
                         continue;
                     }
                     (method, _) => {
-                        return Err(Error::unsupported(format!("PostgreSQL asks for an unsupported way to log in (code {method})")));
+                        return Err(Error::unsupported(format!("PostgreSQL requested an unsupported authentication method (code {method})")));
                     }
                 },
                 _ => continue,

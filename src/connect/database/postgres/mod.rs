@@ -148,7 +148,7 @@ impl Database for Source {
             if packet.bytes.len() >= PACKET_BYTES || !has_row && packet.rows > 0 {
                 out.send(std::mem::replace(&mut packet, empty()))
                     .await
-                    .map_err(|_| Error::cancelled("the snapshot is not wanted any more"))?;
+                    .map_err(|_| Error::cancelled("the snapshot was cancelled"))?;
             }
             if !has_row {
                 let last_row = client::texts(&last_row)?;

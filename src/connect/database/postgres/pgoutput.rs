@@ -100,7 +100,7 @@ impl Decoder {
         while !body.is_empty() {
             let side = if take(body)? == [b'N'] { &mut new } else { &mut old };
             if side.insert(tuple(body)?).len() != relation.columns.len() {
-                return Err(malformed("a row with other columns than its table"));
+                return Err(malformed("a row whose columns do not match its table"));
             }
         }
         if let Some((old, new)) = old.as_ref().zip(new.as_mut()) {

@@ -6,7 +6,7 @@ use std::fmt;
 use std::str::FromStr;
 
 fn unreadable(text: &str) -> Error {
-    Error::corruption(format!("\"{text}\" is no position in PostgreSQL's log"))
+    Error::corruption(format!("\"{text}\" is not a valid WAL position"))
 }
 
 /// A log sequence number.

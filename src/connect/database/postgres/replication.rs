@@ -59,7 +59,7 @@ impl Source {
     /// Fails unless the server retains all changes after a position and shares our history before it.
     async fn check_continues(&mut self, replication: &mut Client, ours: &WalPosition, server: &WalPosition) -> Result<()> {
         if ours.system != server.system {
-            return Err(gap("the server is another PostgreSQL cluster than before"));
+            return Err(gap("the server is another PostgreSQL cluster: its system identifier has changed"));
         }
         let mut fork = server.lsn;
         if ours.timeline != server.timeline {
@@ -75,11 +75,11 @@ impl Source {
             ))),
             Some(Err(reason)) => Err(gap(reason)),
             Some(Ok(confirmed)) if confirmed > ours.lsn => Err(gap(format_args!(
-                "replication slot \"{name}\" is at {confirmed}, past our position {}; it was created anew or read by another client",
+                "replication slot \"{name}\" is at {confirmed}, past our position {}; it was recreated or read by another client",
                 ours.lsn
             ))),
             Some(Ok(_)) if fork < ours.lsn => {
-                Err(gap(format_args!("the server's history leaves ours at {fork}, before our position {}", ours.lsn)))
+                Err(gap(format_args!("the server's timeline diverges at {fork}, before our position {}", ours.lsn)))
             }
             Some(Ok(_)) => Ok(()),
         }

@@ -136,7 +136,7 @@ impl SinkWriter for DatabaseWriter {
         self.position = self.begin().await?;
         self.rollback().await;
         if self.position < first {
-            let message = format!("the target has {} changes of this sink, and had taken {first}", self.position);
+            let message = format!("the target has {} changes of this sink, but {first} were delivered", self.position);
             return Err(Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, message).with_hint(
                 "It was restored, or has failed over to a replica that was behind. Empty the table, and create the sink again.",
             ));
@@ -150,7 +150,7 @@ impl SinkWriter for DatabaseWriter {
 
     async fn write(&mut self, changes: Changes) -> Result<Written> {
         if !self.is_in_transaction && self.begin().await? != self.position {
-            return Err(Error::unavailable("another writer of this sink has committed meanwhile"));
+            return Err(Error::unavailable("another writer of this sink has committed concurrently"));
         }
         self.query("SAVEPOINT batch").await?;
         let written = match self.execute(&changes).await {

@@ -87,7 +87,7 @@ impl TargetOptions {
         let target = table(options.required("table", "the name of the target table")?);
         let progress = options.text("progress.table").map_or(TableName { name: "eddyline_sink_progress".into(), ..target.clone() }, table);
         let key = match spec.format.as_str() {
-            "upsert" => options.required("primary_key", "the columns by which the target's rows are found")?,
+            "upsert" => options.required("primary_key", "the key columns of the target table")?,
             _ => options.text("primary_key").unwrap_or_default(),
         };
         let position = |name: &str| {
