@@ -101,7 +101,7 @@ pub fn chain_operator(spec: &ShardSpec<'_>, node: &Node, input: &SchemaRef) -> R
             Box::new(VectorIndex::new(index, input, heads, &|id| spec.table(id), spec.segment_bytes)?)
         }
         NodeKind::Embed(embed) => {
-            let queue = spec.embeddings.get(&node.id).cloned().ok_or_else(|| Error::internal("nobody asks for embeddings"))?;
+            let queue = spec.embeddings.get(&node.id).cloned().ok_or_else(|| Error::internal("an embedding operator has no queue"))?;
             Box::new(Embed::new(embed, [input, &node.schema], &|id| spec.table(id), queue)?)
         }
         NodeKind::History(history) => Box::new(History::new(history, input, &node.schema, spec.table(history.state)?)?),

@@ -165,8 +165,7 @@ impl LogWriter {
         }
         let mut picks = Vec::new();
         for row in 0..chunk.num_rows() {
-            let times = usize::try_from(chunk.weight(row))
-                .map_err(|_| Error::internal("a row was taken back from a sink that only takes new ones"))?;
+            let times = usize::try_from(chunk.weight(row)).map_err(|_| Error::internal("an append-only sink received a retraction"))?;
             picks.extend(std::iter::repeat_n(row as u32, times));
         }
         self.append_picked(chunk, &picks, vec![change::PUT; picks.len()], cx)

@@ -409,7 +409,7 @@ impl Operator for HashAgg {
             return Ok(());
         }
         if self.phase != Phase::Input {
-            return Err(Error::internal("a barrier came while the one before it was worked on"));
+            return Err(Error::internal("a barrier arrived before the previous one was processed"));
         }
         if self.is_global() && self.keys.record(0)[FLAGS] & EMITTED == 0 {
             self.capture(&[0]);

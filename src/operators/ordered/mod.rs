@@ -265,7 +265,7 @@ impl Operator for Ordered {
             return Ok(());
         }
         if self.phase != Phase::Input {
-            return Err(Error::internal("a barrier came while the one before it was worked on"));
+            return Err(Error::internal("a barrier arrived before the previous one was processed"));
         }
         self.phase = Phase::Closing { checkpoint: barrier.is_checkpoint() };
         Ok(())

@@ -382,7 +382,7 @@ impl Partitions {
         let few = (change.added.len() + change.weights.len()) * 16 < list.len();
         for (row, weight) in &change.weights {
             if *weight < 0 {
-                return Err(Error::internal(format!("table {} would hold a row less than 0 times", self.table.desc.name)));
+                return Err(Error::internal(format!("table {} would hold a row with a negative multiplicity", self.table.desc.name)));
             }
             self.rows.set_weight(*row, *weight);
             if *weight == 0 {

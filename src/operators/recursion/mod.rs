@@ -72,7 +72,7 @@ impl Recursion {
             row: row_errors::row_json(&row, 0),
             sqlstate: SqlState::LIMIT_EXCEEDED.0.into(),
             message: format!(
-                "the recursion was cut after {} rounds and {} new rows of one epoch: it does not seem to end",
+                "recursion was truncated after {} rounds and {} new rows in one epoch: it may not terminate",
                 self.rows.rounds, self.rows.added
             ),
             ..ErrorRecord::default()

@@ -324,7 +324,9 @@ impl Rows {
         let mut slots = std::mem::take(&mut self.slots);
         self.records.find_or_insert(&batch.columns()[..width], batch.num_rows(), &mut slots)?;
         for (column, word) in batch.columns()[width..].iter().zip(STORED) {
-            let values = column.as_primitive_opt::<Int64Type>().ok_or_else(|| Error::corruption("a recursion's counts are no numbers"))?;
+            let values = column
+                .as_primitive_opt::<Int64Type>()
+                .ok_or_else(|| Error::corruption("the stored counts of a recursion are not integers"))?;
             slots.iter().zip(values.values()).for_each(|(slot, value)| self.records.record_mut(*slot)[word] = *value as u64);
         }
         for slot in &slots {

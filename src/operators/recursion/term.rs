@@ -96,7 +96,7 @@ impl Term {
     /// Gives state to the operator that asked for it.
     pub fn supply(&mut self, rows: StateRows, cx: &mut OpContext) -> Result<()> {
         let owner = self.steps.iter_mut().find(|s| s.tables.contains(&rows.table));
-        owner.ok_or_else(|| Error::internal(format!("nobody asked for table {}", rows.table)))?.operator.supply(rows, cx)
+        owner.ok_or_else(|| Error::internal(format!("no operator requested table {}", rows.table)))?.operator.supply(rows, cx)
     }
 
     /// Closes the epoch in every operator. This emits nothing, because linear operators and joins process each chunk immediately.

@@ -112,7 +112,7 @@ fn ints(schema: &SchemaRef, columns: Vec<Vec<i64>>) -> Chunk {
 }
 
 #[test]
-#[ignore = "prints figures, checks nothing"]
+#[ignore = "benchmark: prints timings only"]
 fn speed_of_hash_aggregate() {
     for (name, text_key) in [("int64 key", false), ("text key", true)] {
         for keys in [1_000i64, 1_000_000] {
@@ -182,7 +182,7 @@ fn auctions_and_bids(schemas: &[SchemaRef; 2], rounds: i64, unique: bool) -> Vec
 }
 
 #[test]
-#[ignore = "prints figures, checks nothing"]
+#[ignore = "benchmark: prints timings only"]
 fn speed_of_hash_join() {
     let auction = vec![("id", INT), ("category", INT), ("date_time", INT), ("expires", INT)];
     let bid = [("auction", INT), ("price", INT), ("time", INT), ("row_id", INT)];

@@ -189,7 +189,7 @@ impl Operator for SplitWatermarks {
         let times = integers(chunk.column(column))?;
         let runs = if self.table.is_some() { std::mem::take(&mut self.runs) } else { vec![(STATEMENTS.to_owned(), chunk.num_rows())] };
         if runs.iter().map(|(_, rows)| rows).sum::<usize>() != chunk.num_rows() {
-            return Err(Error::internal("a reader did not tell which split each row is of"));
+            return Err(Error::internal("a reader did not report the split of each row"));
         }
         self.pending = Some(if max(&times).is_some_and(|latest| latest > limit) {
             let is_ahead: Vec<bool> = times.iter().map(|time| time.is_some_and(|time| time > limit)).collect();

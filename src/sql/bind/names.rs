@@ -111,14 +111,14 @@ impl Binder<'_> {
                     SqlState::WRONG_OBJECT_TYPE,
                     format!("\"{}\" is a sequence: it has no rows to read", relation.name),
                 )
-                .with_hint("pg_sequences tells about sequences."));
+                .with_hint("Query pg_sequences instead."));
             }
             RelationKind::Function => {
                 return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" is a function: call it", relation.name)));
             }
             RelationKind::Subscription => {
                 return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" is a subscription", relation.name))
-                    .with_hint("Read its changes with SUBSCRIBE TO, or the rows of what it follows."));
+                    .with_hint("Read its changes with SUBSCRIBE TO, or query the subscribed relation."));
             }
             RelationKind::Source if relation.is_capture() => {
                 return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("source \"{}\" has no rows of its own", relation.name))
@@ -133,7 +133,7 @@ impl Binder<'_> {
             }
             RelationKind::Index => {
                 return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" is an index", relation.name))
-                    .with_hint("Read its table: indexes are used by themselves."));
+                    .with_hint("Query its table instead. Indexes are used automatically."));
             }
             RelationKind::Source => {}
             // A batch query may read an index instead of its table. A view must not depend on the index.

@@ -23,9 +23,9 @@ impl Binder<'_> {
             return Ok(());
         }
         let (what, name) = self.shown_object(object);
-        let hint = format!("Its owner or a superuser can say: GRANT {} ON {} TO {}.", right.name(), name, self.context.user);
+        let hint = format!("Its owner or a superuser can run: GRANT {} ON {} TO {}.", right.name(), name, self.context.user);
         Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, format!("permission denied for {what}"))
-            .with_detail(format!("It needs the right to {}.", right.name()))
+            .with_detail(format!("The {} privilege is required.", right.name()))
             .with_hint(hint))
     }
 
@@ -71,7 +71,7 @@ impl Binder<'_> {
 }
 
 fn only_superusers(to: &str) -> Result<()> {
-    Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, format!("permission denied to {to}")).with_hint("Only superusers may."))
+    Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, format!("permission denied to {to}")).with_hint("This requires a superuser."))
 }
 
 /// Refuses a statement that its user may not run.
@@ -94,7 +94,7 @@ pub(super) fn check(binder: &Binder<'_>, bound: &Bound) -> Result<()> {
             if role.replace && is_own_password { Ok(()) } else { only_superusers("create or alter roles") }
         }
         Bound::CreateToken(token) if token.user == binder.context.user => Ok(()),
-        Bound::CreateToken(_) => only_superusers("create tokens of others"),
+        Bound::CreateToken(_) => only_superusers("create tokens for other roles"),
         Bound::Dml(dml) => check_dml(binder, dml),
         Bound::Compound(compound) => {
             check_locking(binder, &compound.locking)?;
@@ -107,11 +107,11 @@ pub(super) fn check(binder: &Binder<'_>, bound: &Bound) -> Result<()> {
         Bound::Query(query) | Bound::Declare { query, .. } => check_locking(binder, &query.locking),
         Bound::CancelJobs(jobs) => jobs.iter().try_for_each(|job| own_if_there(binder, Object::Relation(*job))),
         Bound::Follow(follow) => binder.allow(Right::Select, &Object::Relation(follow.relation)),
-        Bound::BackUp { .. } | Bound::DropBackup { .. } => only_superusers("make or drop backups"),
+        Bound::BackUp { .. } | Bound::DropBackup { .. } => only_superusers("create or drop backups"),
         Bound::Node(_) => only_superusers("change the cluster"),
-        Bound::VerifyStore | Bound::Compact => only_superusers("work on the whole store"),
+        Bound::VerifyStore | Bound::Compact => only_superusers("verify or compact the store"),
         Bound::Capture(_) => Ok(()),
-        Bound::Recover => only_superusers("let jobs of all users go on"),
+        Bound::Recover => only_superusers("recover quarantined jobs"),
         // The relations were checked when their names were looked up.
         Bound::Transaction(_) | Bound::CopyOut { .. } | Bound::Analyze { .. } | Bound::Explain { .. } => Ok(()),
         // These run further statements, which are checked then.
@@ -205,7 +205,7 @@ fn check_change(binder: &Binder<'_>, change: &CatalogChange) -> Result<()> {
         }
         CatalogChange::GrantLater { on, .. } => on.iter().try_for_each(|later| check_member(binder, &later.owner)),
         CatalogChange::DropToken(name) => match binder.context.catalog.tokens.get(name) {
-            Some(token) if token.user != binder.context.user => only_superusers("drop tokens of others"),
+            Some(token) if token.user != binder.context.user => only_superusers("drop tokens of other roles"),
             _ => Ok(()),
         },
         CatalogChange::CreateToken(_, token) => check_member(binder, &token.user),
@@ -299,7 +299,7 @@ pub(super) fn bind_rights(binder: &Binder<'_>, tree: &RightsTree) -> Result<Boun
                 found => found?,
             };
             let (Some(object), None) = (found.pop(), found.pop()) else {
-                return Err(Error::user(SqlState::SYNTAX_ERROR, "OWNER TO is for one object"));
+                return Err(Error::user(SqlState::SYNTAX_ERROR, "OWNER TO accepts only one object"));
             };
             change(CatalogChange::SetOwner { object, owner: role(owner) }, TAG)
         }

@@ -55,7 +55,7 @@ pub(super) fn parse_subscribe(c: &mut Cursor<'_>, to: FeedTo) -> Result<FeedTree
     let upto = if c.eat_words(&["up", "to"]) { Some(epoch(c)?) } else { None };
     let begin = match (as_of, has_snapshot) {
         (Some(_), Some(true)) => {
-            return Err(c.refuse("the rows as of an epoch together with their changes").with_hint("Leave SNAPSHOT out."));
+            return Err(c.refuse("SNAPSHOT with AS OF").with_hint("Leave SNAPSHOT out."));
         }
         (Some(epoch), _) => FeedBegin::Epoch(epoch),
         (None, Some(false)) => FeedBegin::Now,

@@ -183,7 +183,7 @@ pub(super) fn parse_object(c: &mut Cursor<'_>) -> Result<Option<Tree>> {
         if c.eat_words(&["with"]) {
             let given = options(c)?;
             if given.iter().any(|(name, value)| name != "backend" || value != "meta") {
-                return Err(c.refuse("CREATE SECRET with another backend than 'meta'"));
+                return Err(c.refuse("CREATE SECRET with a backend other than 'meta'"));
             }
         }
         c.expect_words(&["as"])?;

@@ -72,7 +72,7 @@ pub(super) fn parse_rights(c: &mut Cursor<'_>) -> Result<Option<RightsTree>> {
     let before = if is_given { "to" } else { "from" };
     let names = parse_what(c)?;
     if c.at(&Token::LParen) {
-        return Err(c.refuse("a right on single columns").with_hint("Give it on a view that has no others."));
+        return Err(c.refuse("a column-level privilege").with_hint("Grant the privilege on a view that has only those columns."));
     }
     let tree = if c.eat_words(&["on"]) {
         let rights = rights(c, names)?;
@@ -118,7 +118,7 @@ fn parse_later(c: &mut Cursor<'_>) -> Result<RightsTree> {
         ("routines", LaterKind::Functions),
     ];
     let Some((_, kind)) = kinds.into_iter().find(|(word, _)| c.eat_words(&[word])) else {
-        return Err(c.refuse("ALTER DEFAULT PRIVILEGES for other things than TABLES, SEQUENCES and FUNCTIONS"));
+        return Err(c.refuse("ALTER DEFAULT PRIVILEGES for objects other than TABLES, SEQUENCES and FUNCTIONS"));
     };
     c.expect_words(&[if is_given { "to" } else { "from" }])?;
     let roles = roles(c)?;
@@ -128,7 +128,7 @@ fn parse_later(c: &mut Cursor<'_>) -> Result<RightsTree> {
 
 fn parse_end(c: &mut Cursor<'_>) -> Result<()> {
     if c.at_words(&["with"]) {
-        return Err(c.refuse("WITH GRANT OPTION or ADMIN OPTION").with_hint("Owners and superusers give rights."));
+        return Err(c.refuse("WITH GRANT OPTION or ADMIN OPTION").with_hint("Only owners and superusers can grant privileges."));
     }
     if c.eat_words(&["granted", "by"]) {
         c.identifier()?;

@@ -108,7 +108,7 @@ fn parse_options(c: &mut Cursor<'_>) -> Result<SaidOfRole> {
     match of_superusers {
         Some(word) if options.superuser != Some(true) => {
             let message = format!("{} without SUPERUSER is not supported", word.to_uppercase());
-            Err(Error::unsupported(message).with_hint("CREATE ON DATABASE gives the right to create schemas, secrets and connections."))
+            Err(Error::unsupported(message).with_hint("CREATE ON DATABASE allows a role to create schemas, secrets and connections."))
         }
         _ => Ok(SaidOfRole { password, valid_until, options }),
     }

@@ -112,7 +112,7 @@ impl Line<'_> {
                 return Err(self.refuse("is aggregated in its own recursive term", "Aggregate outside."));
             }
             Op::Top(_) | Op::Window { .. } => {
-                return Err(self.refuse("is put in order in its own recursive term", "Use LIMIT and window functions outside."));
+                return Err(self.refuse("is sorted in its own recursive term", "Use LIMIT and window functions outside."));
             }
             Op::Union => return Err(self.refuse("is read inside a UNION of its own recursive term", "Write one recursive term.")),
             _ => return Err(self.refuse("is not read as a table by its own recursive term", "Read it in FROM.")),
@@ -131,7 +131,7 @@ impl Line<'_> {
             JoinKind::Full => false,
         };
         if !keeps_rows {
-            return Err(self.refuse("is read on the optional side of a join or in a subquery", "Read it in FROM."));
+            return Err(self.refuse("is read on the nullable side of an outer join or in a subquery", "Read it in FROM."));
         }
         let (left, both) = (inputs[0].schema.len(), inputs[0].schema.len() + inputs[1].schema.len());
         if port == 0 {

@@ -68,11 +68,8 @@ impl<'a> Target<'a> {
         }
         let derived = tree.key.clone().filter(|k| !k.is_empty() && k.iter().all(|c| *c < self.visible));
         derived.ok_or_else(|| {
-            Error::user(
-                SqlState::INVALID_PARAMETER_VALUE,
-                format!("FORMAT {} needs the key of its messages", self.spec.format.to_uppercase()),
-            )
-            .with_hint("Add primary_key = 'column, ...' to WITH.")
+            Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("FORMAT {} requires a message key", self.spec.format.to_uppercase()))
+                .with_hint("Add primary_key = 'column, ...' to WITH.")
         })
     }
 
@@ -124,8 +121,10 @@ impl<'a> Target<'a> {
             }
             (_, false) => {
                 let error =
-                    Error::user(SqlState::INVALID_PARAMETER_VALUE, "FORMAT PLAIN takes new rows only, and rows of this query change");
-                return Err(error.with_hint("Use FORMAT UPSERT or DEBEZIUM, or force_append_only = 'true' to get new versions of rows without being told what they replace."));
+                    Error::user(SqlState::INVALID_PARAMETER_VALUE, "FORMAT PLAIN accepts new rows only, but the query is not append-only");
+                return Err(error.with_hint(
+                    "Use FORMAT UPSERT or DEBEZIUM, or force_append_only = 'true' to send updates as inserts and drop deletes.",
+                ));
             }
         };
         let key = self.message_key(tree)?;

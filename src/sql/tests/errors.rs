@@ -66,12 +66,7 @@ const CASES: &[(&str, &str, &str, &str)] = &[
     ("UPDATE users SET age = true", "42804", "column \"age\" is of type integer but expression is of type boolean", ""),
     ("DELETE FROM clicks", "42809", "cannot delete from source \"clicks\"", "clicks"),
     ("SELECT * FROM clicks", "0A000", "\"clicks\" is a source: it keeps no rows", "clicks"),
-    (
-        "SELECT count(*) FROM users, orders FOR UPDATE",
-        "0A000",
-        "SELECT ... FOR UPDATE over anything but rows of one table is not supported",
-        "",
-    ),
+    ("SELECT count(*) FROM users, orders FOR UPDATE", "0A000", "SELECT ... FOR UPDATE is only supported on the rows of a single table", ""),
     ("CREATE MATERIALIZED VIEW v AS SELECT * FROM users LIMIT -3", "2201W", "LIMIT must not be negative", ""),
     (
         "CREATE MATERIALIZED VIEW v AS SELECT id FROM users FETCH FIRST 1 ROWS WITH TIES",
@@ -111,7 +106,12 @@ const CASES: &[(&str, &str, &str, &str)] = &[
         "",
     ),
     ("CREATE SINK s FROM users WITH (connector = 'table')", "22023", "a sink needs a connector", ""),
-    ("CREATE SINK s FROM users WITH (connector = 'kafka')", "22023", "FORMAT PLAIN takes new rows only, and rows of this query change", ""),
+    (
+        "CREATE SINK s FROM users WITH (connector = 'kafka')",
+        "22023",
+        "FORMAT PLAIN accepts new rows only, but the query is not append-only",
+        "",
+    ),
     (
         "CREATE SINK s FROM users WITH (connector = 'kafka', primary_key = 'nope') FORMAT UPSERT",
         "42703",

@@ -105,7 +105,7 @@ impl Unnest {
             Ok(if self.copied > MAX_COPIED { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
         })?;
         if self.copied > MAX_COPIED {
-            let error = Error::user(SqlState::STATEMENT_TOO_COMPLEX, "subqueries are nested too deep");
+            let error = Error::user(SqlState::STATEMENT_TOO_COMPLEX, "subqueries are nested too deeply");
             return Err(DataFusionError::External(Box::new(error.with_hint("Write some of them as joins, or as views."))));
         }
         Ok(())

@@ -167,9 +167,8 @@ fn bind_source(binder: &Binder<'_>, tree: &CreateTree, mut relation: Relation) -
             .with_hint("Add WITH (connector = 'datagen' | 'nexmark' | 'file', ...), or use CREATE TABLE.")
     })?);
     if relation.spec.as_ref().is_some_and(ConnectorSpec::is_pushed) {
-        return Err(
-            Error::user(SqlState::WRONG_OBJECT_TYPE, "a source keeps no rows, and webhooks come once").with_hint("Use CREATE TABLE.")
-        );
+        return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, "webhooks require a table, because a source does not store rows")
+            .with_hint("Use CREATE TABLE."));
     }
     super::user_types::check_enum_columns(binder, &relation)?;
     stream::table::check_generated(binder, &relation)?;
@@ -422,10 +421,7 @@ pub(crate) fn column(binder: &Binder<'_>, tree: &ColumnTree) -> Result<ColumnDef
 /// A source gets all values from its connector.
 pub(super) fn check_not_numbered(column: &ColumnTree) -> Result<()> {
     match column.numbered {
-        Some(_) => {
-            Err(Error::unsupported("a source has no numbers of its own: its connector gives all values")
-                .with_position(column.name.position))
-        }
+        Some(_) => Err(Error::unsupported("serial and identity columns are not supported on a source").with_position(column.name.position)),
         None => Ok(()),
     }
 }

@@ -60,7 +60,7 @@ pub(crate) fn bind_create(binder: &Binder<'_>, create: &ast::CreateFunction) -> 
         other.is_some_and(|f| counts(f).iter().any(|n| function.takes(*n)))
     };
     if let Some(like) = binder.context.catalog.relations.values().find(is_like) {
-        let message = format!("{} takes as many arguments; functions of one name are told apart by their number", like.name);
+        let message = format!("{} takes the same number of arguments; overloading by argument type is not supported", like.name);
         return Err(Error::unsupported(message).with_hint("Give it another name."));
     }
     if planned.iter().any(|id| binder.context.catalog.relations.get(id).is_some_and(|r| r.is_temporary())) {
@@ -86,7 +86,7 @@ fn defined(name: String, create: &ast::CreateFunction) -> Result<Function> {
         }
     }
     if create.temporary || !create.set_params.is_empty() {
-        return Err(Error::unsupported("temporary functions, and functions with settings of their own, are not supported"));
+        return Err(Error::unsupported("temporary functions and functions with SET clauses are not supported"));
     }
     let mut arguments = Vec::new();
     for argument in create.args.iter().flatten() {
@@ -119,7 +119,7 @@ fn defined(name: String, create: &ast::CreateFunction) -> Result<Function> {
         Some(ast::CreateFunctionBody::AsBeforeOptions { body: Expr::Value(text), link_symbol: None }) => match &text.value {
             ast::Value::SingleQuotedString(text) => text.clone(),
             ast::Value::DollarQuotedString(text) => text.value.clone(),
-            _ => return Err(wrong("the body of a function is a text")),
+            _ => return Err(wrong("function body must be a string constant")),
         },
         _ => return Err(wrong("no function body specified")),
     };
@@ -229,7 +229,7 @@ impl Binder<'_> {
 /// The body of a function as a query.
 pub(crate) fn body_of(function: &Function) -> Result<Box<Query>> {
     let mut parsed = parse(&function.body).map_err(|e| e.context(format!("in function \"{}\"", function.name)))?;
-    let refused = || wrong("the body of a function is one query").with_hint("Functions that change tables are not supported.");
+    let refused = || wrong("function body must be a single query").with_hint("Functions that change tables are not supported.");
     let (Some(Tree::Sql(statement)), None) = (parsed.pop().map(|p| p.tree), parsed.pop()) else { return Err(refused()) };
     if let Statement::Query(query) = *statement { Ok(query) } else { Err(refused()) }
 }

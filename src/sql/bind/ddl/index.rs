@@ -25,7 +25,7 @@ pub(crate) fn bind_index(binder: &Binder<'_>, tree: &IndexTree) -> Result<Bound>
         return Err(at_table(Error::user(SqlState::WRONG_OBJECT_TYPE, message).with_detail(detail)));
     }
     if table.key.is_empty() {
-        let message = format!("\"{}\" has rows that may repeat, which cannot be indexed", table.name);
+        let message = format!("\"{}\" cannot be indexed because it may contain duplicate rows", table.name);
         return Err(at_table(Error::unsupported(message).with_hint("Let its query GROUP BY a key, or use SELECT DISTINCT.")));
     }
     binder.allow(Right::Create, &Object::Schema(table.schema_name.clone()))?;

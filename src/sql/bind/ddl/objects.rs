@@ -126,7 +126,7 @@ fn replay(binder: &Binder<'_>, from: &ObjectName, into: &ObjectName, condition: 
     };
     if into.kind != RelationKind::Table {
         return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" is not a table", into.name))
-            .with_hint("Say where the rows are to go: REPLAY ERRORS OF source INTO table."));
+            .with_hint("Specify a target table: REPLAY ERRORS OF source INTO table."));
     }
     let included: Vec<&String> = spec.options.iter().filter(|(name, _)| name.starts_with("include.")).map(|(_, column)| column).collect();
     let columns = into.columns.iter().filter(|c| !c.hidden && c.generated.is_none() && !included.contains(&&c.name)).cloned().collect();

@@ -130,7 +130,7 @@ fn reading(reader: &Arc<Relation>, old: &Relation, new: &str) -> Result<(ObjectI
     };
     let parsed = parse(query)?;
     let statement = parsed.first().ok_or_else(|| Error::internal("a view without a query"))?;
-    let Tree::Sql(tree) = &statement.tree else { return Err(Error::internal("a view whose query is none")) };
+    let Tree::Sql(tree) = &statement.tree else { return Err(Error::internal("the stored text of a view is not a query")) };
     let mut found = Found { schema: &old.schema_name, name: &old.name, places: Vec::new() };
     if walk(tree, &mut found).is_break() {
         let message = format!("cannot rename {} {}: the query of {} has a WITH of the same name", old.kind.name(), old.name, reader.name);

@@ -30,7 +30,7 @@ pub(super) fn rebuilt_with(binder: &Binder<'_>, existing: &Relation, verb: &str)
         if matches!(reader.kind, RelationKind::Sink | RelationKind::Function) {
             let message =
                 format!("cannot {verb} {} {}: {} {} reads it", existing.kind.name(), existing.name, reader.kind.name(), reader.name);
-            let hint = "A sink would be told everything again. Drop it first, then create it anew.";
+            let hint = "The sink would deliver all rows again. Drop it first, then create it again.";
             return Err(Error::user(SqlState::DEPENDENT_OBJECTS, message).with_hint(hint));
         }
     }

@@ -87,7 +87,7 @@ fn into_table(binder: &Binder<'_>, name: &ObjectName, named: &[Named], planned: 
     let table = binder.target(name, "sink into")?;
     if upstream(binder.context.catalog, reads).contains(&table.id) {
         let message = format!("a sink into table \"{}\" cannot read what depends on that table", table.name);
-        return Err(Error::user(SqlState::INVALID_OBJECT_DEFINITION, message).with_detail("Its rows would go round for ever."));
+        return Err(Error::user(SqlState::INVALID_OBJECT_DEFINITION, message).with_detail("The sink would create a cycle."));
     }
     let catalog = binder.context.catalog;
     let has_keys = catalog.unique_indexes(table.id).next().is_some() || catalog.referencing(table.id).next().is_some();

@@ -23,14 +23,14 @@ impl Binder<'_> {
                 "A captured table without a key is changed only at its source."
             }
             RelationKind::Table => return Ok(self.with_qualified_defaults(relation)),
-            RelationKind::Source => "A source is filled by its connector. Use a table for rows of your own.",
+            RelationKind::Source => "A source is filled by its connector. Use a table to insert rows.",
             RelationKind::View | RelationKind::MaterializedView => "Change the tables that it reads.",
             RelationKind::Sink => "A sink is filled by its query.",
             RelationKind::Sequence => "Use ALTER SEQUENCE or setval().",
             RelationKind::Index => "Change its table.",
             RelationKind::Function => "A function has no rows of its own.",
             RelationKind::Type => "A type has no rows.",
-            RelationKind::Subscription => "Change what it follows.",
+            RelationKind::Subscription => "Change the subscribed relation instead.",
         };
         Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("cannot {verb} {} \"{}\"", relation.kind.name(), relation.name))
             .with_hint(hint)

@@ -104,8 +104,8 @@ pub(crate) fn locked_rows(binder: &Binder<'_>, parameters: &[DataType]) -> Resul
 /// The rows that one clause locks: those of one table.
 fn locking(binder: &Binder<'_>, query: &Query, parameters: &[DataType]) -> Result<Locking> {
     let refused = || {
-        Error::unsupported("SELECT ... FOR UPDATE over anything but rows of one table is not supported")
-            .with_hint("Lock the rows with a SELECT of their own.")
+        Error::unsupported("SELECT ... FOR UPDATE is only supported on the rows of a single table")
+            .with_hint("Lock the rows with a separate SELECT.")
     };
     let has = |option| query.locks.iter().any(|lock| lock.nonblock == Some(option));
     let mut rows = query.clone();

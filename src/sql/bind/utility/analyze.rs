@@ -15,7 +15,7 @@ pub(crate) fn bind_analyze(inner: &Parsed, context: &BindContext<'_>) -> Result<
             Ok(Bound::Analyze { query: select, lookup })
         }
         _ => Err(Error::unsupported("EXPLAIN ANALYZE of this statement is not supported")
-            .with_hint("It runs a SELECT; EXPLAIN ANALYZE MATERIALIZED VIEW or SINK shows what a job does.")),
+            .with_hint("Use it with a SELECT, or use EXPLAIN ANALYZE MATERIALIZED VIEW or SINK for a running job.")),
     }
 }
 
@@ -23,7 +23,7 @@ pub(crate) fn bind_analyze(inner: &Parsed, context: &BindContext<'_>) -> Result<
 pub(crate) fn bind_analyze_job(binder: &Binder<'_>, name: &ObjectName) -> Result<Bound> {
     let relation = binder.relation(name)?;
     if !matches!(relation.kind, RelationKind::MaterializedView | RelationKind::Sink) {
-        return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" is no materialized view or sink", relation.name))
+        return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" is not a materialized view or sink", relation.name))
             .with_position(binder.positions().of_location(name.span().start)));
     }
     let job = relation.id;

@@ -23,7 +23,7 @@ fn followed(binder: &Binder<'_>, name: &ObjectName) -> Result<Arc<Relation>> {
         return Ok(relation);
     }
     let message = format!("cannot follow {} \"{}\"", relation.kind.name(), relation.name);
-    let error = Error::user(SqlState::WRONG_OBJECT_TYPE, message).with_hint("Follow a table or a materialized view.");
+    let error = Error::user(SqlState::WRONG_OBJECT_TYPE, message).with_hint("Subscribe to a table or a materialized view.");
     Err(error.with_position(binder.positions().of_location(name.span().start)))
 }
 
@@ -74,7 +74,7 @@ pub(crate) fn bind_subscription(binder: &Binder<'_>, tree: &SubscriptionTree) ->
 
 /// `1 day`, `1D`, `10s`.
 pub(crate) fn duration(option: &str, text: &str) -> Result<Duration> {
-    let wrong = || Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("{option} is no positive length of time: \"{text}\""));
+    let wrong = || Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("{option} must be a positive duration: \"{text}\""));
     let parsed = parse_column(&DataType::Interval(IntervalUnit::MonthDayNano), &[Some(text)]).map_err(|_| wrong())?;
     let value = parsed.as_primitive::<IntervalMonthDayNanoType>().value(0);
     let days = i64::from(value.months) * 30 + i64::from(value.days);

@@ -55,7 +55,7 @@ fn is_range(op: Operator) -> bool {
 fn dynamic_filter(input: StreamPlan, filter: FilterOp, value: Option<StreamPlan>) -> Result<StreamPlan> {
     if let Some(field) = input.schema.iter().find(|field| !key::is_supported(field.data_type())) {
         let name = eddyline_expr::pg_types::name(field.data_type());
-        return Err(refused(&format!("waiting for a time with a column of type {name}"), "Cast the column to text or jsonb."));
+        return Err(refused(&format!("a dynamic filter over rows with a column of type {name}"), "Cast the column to text or jsonb."));
     }
     let input = match (&input.dist, &input.key) {
         (Dist::Any, key) => {

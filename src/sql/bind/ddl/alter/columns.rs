@@ -37,7 +37,7 @@ impl Altering<'_, '_> {
         }
         if self.new.append_only && is_computed {
             return Err(Error::unsupported("a column with a default cannot be added to an append-only table: its rows do not change")
-                .with_hint("Add it without one, then say ALTER COLUMN ... SET DEFAULT: older rows have NULL."));
+                .with_hint("Add the column without a default, then use ALTER COLUMN ... SET DEFAULT. Existing rows keep NULL."));
         }
         let position = self.new.columns.len();
         self.fills |= is_computed;

@@ -45,7 +45,7 @@ pub(crate) fn bind_alter(binder: &Binder<'_>, tree: &AlterTree) -> Result<Bound>
         .with_hint(if old.kind == RelationKind::Source {
             "Use ALTER SOURCE ... ADD COLUMN."
         } else {
-            "Drop it, and create it anew."
+            "Drop it and create it again."
         }));
     }
     let mut altering = Altering {
