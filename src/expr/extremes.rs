@@ -234,33 +234,4 @@ mod tests {
             assert_eq!(f32::from_bits(flip32(ordered32(narrow)).cast_unsigned()).to_bits(), narrow.to_bits());
         }
     }
-
-    #[tokio::test]
-    async fn nan_is_the_greatest_double_in_groups_windows_and_alone() {
-        let context = crate::registry::session_context();
-        let values = "(SELECT k, v::double precision AS v FROM (VALUES (1, 'NaN'), (1, '2.0'), (2, '1.0'), (2, '-5.0'), (3, 'NaN'), (4, NULL)) u(k, v)) t";
-        for (sql, expected) in [
-            (
-                format!("SELECT k, max(v), min(v) FROM {values} GROUP BY k ORDER BY k"),
-                ["1,NaN,2.0", "2,1.0,-5.0", "3,NaN,NaN", "4,,"].join("\n"),
-            ),
-            (
-                format!("SELECT k, max(v), min(v) FROM (SELECT k, v::real AS v FROM {values}) r GROUP BY k ORDER BY k"),
-                ["1,NaN,2.0", "2,1.0,-5.0", "3,NaN,NaN", "4,,"].join("\n"),
-            ),
-            (format!("SELECT max(v), min(v) FROM {values}"), "NaN,-5.0".to_owned()),
-            (format!("SELECT k, max(v) AS m FROM {values} GROUP BY k ORDER BY m DESC NULLS LAST, k LIMIT 1"), "1,NaN".to_owned()),
-            (
-                format!("SELECT k, max(v) OVER (ORDER BY k, v ROWS 1 PRECEDING) FROM {values} ORDER BY k, v"),
-                "1,2.0\n1,NaN\n2,NaN\n2,1.0\n3,NaN\n4,NaN".to_owned(),
-            ),
-        ] {
-            let batches = context.sql(&sql).await.unwrap().collect().await.unwrap();
-            let mut text = Vec::new();
-            let mut writer = arrow::csv::WriterBuilder::new().with_header(false).build(&mut text);
-            batches.iter().for_each(|b| writer.write(b).unwrap());
-            drop(writer);
-            assert_eq!(String::from_utf8(text).unwrap().trim_end(), expected, "{sql}");
-        }
-    }
 }

@@ -7,7 +7,6 @@ use crate::{casts, dates, extremes, functions, intervals, ordered_sets, patterns
 use arrow::datatypes::DataType;
 use datafusion::config::ConfigOptions;
 use datafusion::execution::TaskContext;
-use datafusion::execution::context::SessionContext;
 use datafusion::execution::session_state::{SessionState, SessionStateBuilder};
 use datafusion::logical_expr::registry::FunctionRegistry;
 use datafusion::logical_expr::{
@@ -53,11 +52,6 @@ static TASK: LazyLock<Arc<TaskContext>> = LazyLock::new(|| STATE.task_ctx());
 /// A session with all functions and no tables. Cheap to clone; the serving engine builds its own on it.
 pub fn session_state() -> &'static SessionState {
     &STATE
-}
-
-/// A new context over [`session_state`].
-pub fn session_context() -> SessionContext {
-    SessionContext::new_with_state(STATE.clone())
 }
 
 /// The context that resolves function names during decoding.

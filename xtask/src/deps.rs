@@ -24,7 +24,6 @@ const LICENCES: &[&str] = &[
     "CDLA-Permissive-2.0",
     "BSL-1.0",
     "MPL-2.0",
-    "bzip2-1.0.6",
 ];
 
 #[derive(Deserialize)]
@@ -48,8 +47,8 @@ struct Dependency {
     rename: Option<String>,
 }
 
-/// Declared for a feature alone: the types' serialisation.
-const FEATURE_ONLY: [(&str, &str); 2] = [("eddyline-types", "arrow-schema"), ("eddyline-protocol", "arrow-schema")];
+/// Declared only to enable a feature.
+const FEATURE_ONLY: [(&str, &str); 3] = [("eddyline-expr", "datafusion-common"), ("eddyline-types", "arrow-schema"), ("eddyline-protocol", "arrow-schema")];
 
 fn metadata(root: &Path) -> Result<Metadata> {
     let json = crate::output(Command::new(crate::program()).args(["metadata", "--format-version", "1", "--locked"]).current_dir(root))?;
@@ -73,6 +72,7 @@ pub fn notices(root: &Path) -> Result<String> {
             }
         }
     }
+    users.insert(fs::read_to_string(root.join("src/serving/system/builtin/COPYRIGHT"))?, ["PostgreSQL".to_owned()].into());
     for (text, packages) in users {
         all += &format!("\n==== {} ====\n\n{text}", Vec::from_iter(packages).join(", "));
     }

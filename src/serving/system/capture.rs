@@ -1,9 +1,9 @@
-//! `eddy_catalog.cdc_sources` and `eddy_catalog.cdc_tables`: how far change data capture is.
+//! `eddy_catalog.cdc_sources` and `eddy_catalog.cdc_tables`: the progress of change data capture.
 
 use super::Origin;
 use super::state::SourceRow;
-use super::table::{LazyTable, int, long, maybe_text, schema, text};
-use arrow::datatypes::DataType;
+use super::eddy_columns::columns_of;
+use super::table::{LazyTable, int, long, maybe_text, text};
 use datafusion::catalog::TableProvider;
 use datafusion::scalar::ScalarValue;
 use eddyline_env::clock;
@@ -15,16 +15,15 @@ use std::sync::Arc;
 /// A reader that has reported nothing for longer is held up, and its lag grows.
 const REPORT_SECONDS: f64 = 3.0;
 
-/// One source.
+/// The status of a CDC source.
 #[derive(Clone, Debug, Default)]
 pub struct CaptureRow {
     /// `starting`, `streaming`, `paused`, `retrying`, `lost` or `quarantined`.
     pub status: &'static str,
-    /// In the log.
+    /// The position in the upstream log.
     pub position: Option<String>,
-    /// The lag.
     pub log: LogStatus,
-    /// Why it stands still.
+    /// Why it makes no progress.
     pub error: Option<String>,
 }
 
@@ -82,19 +81,7 @@ fn maybe_long(value: Option<u64>) -> ScalarValue {
 }
 
 pub(super) fn sources(origin: Origin) -> Arc<dyn TableProvider> {
-    let columns = schema(&[
-        ("id", DataType::Int32),
-        ("name", DataType::Utf8),
-        ("status", DataType::Utf8),
-        ("position", DataType::Utf8),
-        ("lag_bytes", DataType::Int64),
-        ("lag_seconds", DataType::Float64),
-        ("retained_bytes", DataType::Int64),
-        ("slot", DataType::Utf8),
-        ("publication", DataType::Utf8),
-        ("last_error", DataType::Utf8),
-    ]);
-    LazyTable::provider(columns, move |rows| {
+    LazyTable::provider(columns_of("cdc_sources"), move |rows| {
         let (catalog, splits) = (origin.view.catalog(), origin.system.sources());
         for source in catalog.relations.values().filter(|relation| relation.is_capture()) {
             let row = capture_row(&catalog, &splits, source);
@@ -116,18 +103,7 @@ pub(super) fn sources(origin: Origin) -> Arc<dyn TableProvider> {
 }
 
 pub(super) fn tables(origin: Origin) -> Arc<dyn TableProvider> {
-    let columns = schema(&[
-        ("id", DataType::Int32),
-        ("schema", DataType::Utf8),
-        ("name", DataType::Utf8),
-        ("source", DataType::Utf8),
-        ("source_table", DataType::Utf8),
-        ("status", DataType::Utf8),
-        ("snapshot_rows", DataType::Int64),
-        ("estimated_rows", DataType::Int64),
-        ("message", DataType::Utf8),
-    ]);
-    LazyTable::provider(columns, move |rows| {
+    LazyTable::provider(columns_of("cdc_tables"), move |rows| {
         let (catalog, splits) = (origin.view.catalog(), origin.system.sources());
         for (table, source) in catalog.relations.values().filter_map(|table| Some((table, catalog.relations.get(&table.captured_from()?)?)))
         {

@@ -2,8 +2,8 @@
 
 use super::Origin;
 use super::state::ShardRow;
-use super::table::{LazyTable, LiveTable, flag, int, long, maybe_text, schema, text, time, timestamptz};
-use arrow::datatypes::DataType;
+use super::eddy_columns::columns_of;
+use super::table::{LazyTable, LiveTable, flag, int, long, maybe_text, text, time};
 use datafusion::catalog::TableProvider;
 use datafusion::scalar::ScalarValue;
 use eddyline_env::clock;
@@ -77,24 +77,7 @@ fn status(status: &JobStatus) -> (&'static str, Option<&str>) {
 }
 
 fn jobs(origin: Origin) -> Arc<dyn TableProvider> {
-    let columns = schema(&[
-        ("id", DataType::Int32),
-        ("schema", DataType::Utf8),
-        ("name", DataType::Utf8),
-        ("kind", DataType::Utf8),
-        ("status", DataType::Utf8),
-        ("progress", DataType::Utf8),
-        ("domain", DataType::Int32),
-        ("parallelism", DataType::Int32),
-        ("shards", DataType::Int32),
-        ("rows_in", DataType::Int64),
-        ("rows_out", DataType::Int64),
-        ("errors", DataType::Int64),
-        ("reason", DataType::Utf8),
-        ("definition", DataType::Utf8),
-        ("created_at", timestamptz()),
-    ]);
-    LazyTable::provider(columns, move |rows| {
+    LazyTable::provider(columns_of("jobs"), move |rows| {
         let catalog = origin.view.catalog();
         let (figures, domains) = (origin.system.job_figures(), origin.system.domains());
         let sources = origin.system.sources();
@@ -172,14 +155,7 @@ fn fragment_shards(catalog: &Catalog, id: FragmentId) -> u32 {
 }
 
 fn fragments(origin: Origin) -> Arc<dyn TableProvider> {
-    let columns = schema(&[
-        ("id", DataType::Int32),
-        ("job", DataType::Int32),
-        ("operators", DataType::Utf8),
-        ("shards", DataType::Int32),
-        ("inputs", DataType::Utf8),
-    ]);
-    LazyTable::provider(columns, move |rows| {
+    LazyTable::provider(columns_of("fragments"), move |rows| {
         let catalog = origin.view.catalog();
         for job in catalog.jobs.values() {
             for fragment in &job.graph.fragments {
@@ -209,22 +185,7 @@ fn fragments(origin: Origin) -> Arc<dyn TableProvider> {
 }
 
 fn shards(origin: Origin) -> Arc<dyn TableProvider> {
-    let columns = schema(&[
-        ("job", DataType::Int32),
-        ("fragment", DataType::Int32),
-        ("shard", DataType::Int32),
-        ("node", DataType::Int64),
-        ("first_vnode", DataType::Int32),
-        ("last_vnode", DataType::Int32),
-        ("operators", DataType::Utf8),
-        ("rows_in", DataType::Int64),
-        ("rows_out", DataType::Int64),
-        ("busy_us", DataType::Int64),
-        ("blocked_us", DataType::Int64),
-        ("queued", DataType::Int64),
-        ("state_bytes", DataType::Int64),
-    ]);
-    LazyTable::provider(columns, move |rows| {
+    LazyTable::provider(columns_of("shards"), move |rows| {
         let catalog = origin.view.catalog();
         let running: BTreeMap<ShardId, ShardRow> = origin.system.shards().into_iter().map(|s| (s.shard, s)).collect();
         let nodes = origin.system.nodes();
@@ -259,19 +220,7 @@ fn shards(origin: Origin) -> Arc<dyn TableProvider> {
 }
 
 fn operators(origin: Origin) -> Arc<dyn TableProvider> {
-    let columns = schema(&[
-        ("job", DataType::Int32),
-        ("fragment", DataType::Int32),
-        ("shard", DataType::Int32),
-        ("place", DataType::Int32),
-        ("operator", DataType::Utf8),
-        ("rows_in", DataType::Int64),
-        ("rows_out", DataType::Int64),
-        ("busy_us", DataType::Int64),
-        ("state_rows", DataType::Int64),
-        ("state_bytes", DataType::Int64),
-    ]);
-    LazyTable::provider(columns, move |rows| {
+    LazyTable::provider(columns_of("operators"), move |rows| {
         for shard in origin.system.shards() {
             for (place, part) in shard.parts.iter().enumerate() {
                 rows.push(&[
@@ -293,21 +242,7 @@ fn operators(origin: Origin) -> Arc<dyn TableProvider> {
 }
 
 fn sources(origin: Origin) -> Arc<dyn TableProvider> {
-    let columns = schema(&[
-        ("id", DataType::Int32),
-        ("schema", DataType::Utf8),
-        ("name", DataType::Utf8),
-        ("connector", DataType::Utf8),
-        ("job", DataType::Int32),
-        ("read_by", DataType::Utf8),
-        ("split", DataType::Utf8),
-        ("position", DataType::Utf8),
-        ("end_position", DataType::Utf8),
-        ("lag", DataType::Int64),
-        ("status", DataType::Utf8),
-        ("last_error", DataType::Utf8),
-    ]);
-    LazyTable::provider(columns, move |rows| {
+    LazyTable::provider(columns_of("sources"), move |rows| {
         let (catalog, running) = (origin.view.catalog(), origin.system.sources());
         for relation in catalog.relations.values().filter(|r| r.kind != RelationKind::Sink && r.spec.is_some()) {
             let head = [
@@ -345,18 +280,7 @@ fn sources(origin: Origin) -> Arc<dyn TableProvider> {
 }
 
 fn sinks(origin: Origin) -> Arc<dyn TableProvider> {
-    let columns = schema(&[
-        ("id", DataType::Int32),
-        ("schema", DataType::Utf8),
-        ("name", DataType::Utf8),
-        ("connector", DataType::Utf8),
-        ("status", DataType::Utf8),
-        ("delivered", DataType::Int64),
-        ("backlog", DataType::Int64),
-        ("caught_up_at", timestamptz()),
-        ("last_error", DataType::Utf8),
-    ]);
-    LazyTable::provider(columns, move |rows| {
+    LazyTable::provider(columns_of("sinks"), move |rows| {
         let (catalog, running) = (origin.view.catalog(), origin.system.sinks());
         for relation in catalog.relations.values().filter(|r| r.kind == RelationKind::Sink) {
             let sink = running.iter().find(|s| s.job == relation.id.into());
@@ -383,17 +307,7 @@ fn sinks(origin: Origin) -> Arc<dyn TableProvider> {
 }
 
 fn state_tables(origin: Origin) -> Arc<dyn TableProvider> {
-    let columns = schema(&[
-        ("id", DataType::Int32),
-        ("job", DataType::Int32),
-        ("name", DataType::Utf8),
-        ("key", DataType::Utf8),
-        ("distribution", DataType::Utf8),
-        ("columns", DataType::Utf8),
-        ("committed_epoch", DataType::Int64),
-        ("rows_in_files", DataType::Int64),
-    ]);
-    LazyTable::provider(columns, move |rows| {
+    LazyTable::provider(columns_of("state_tables"), move |rows| {
         let (catalog, version) = (origin.view.catalog(), origin.system.version());
         let mut in_files: std::collections::BTreeMap<TableId, u64> = Default::default();
         for part in version.files().flat_map(|f| &f.tables) {
@@ -421,17 +335,7 @@ fn state_tables(origin: Origin) -> Arc<dyn TableProvider> {
 }
 
 fn freshness(origin: Origin) -> Arc<dyn TableProvider> {
-    let columns = schema(&[
-        ("job", DataType::Int32),
-        ("name", DataType::Utf8),
-        ("visible_epoch", DataType::Int64),
-        ("durable_epoch", DataType::Int64),
-        ("visible_time", timestamptz()),
-        ("durable_time", timestamptz()),
-        ("behind_ms", DataType::Int64),
-        ("rollbacks", DataType::Int64),
-    ]);
-    LazyTable::provider(columns, move |rows| {
+    LazyTable::provider(columns_of("freshness"), move |rows| {
         let (catalog, frontiers, domains) = (origin.view.catalog(), origin.view.frontiers(), origin.system.domains());
         for (job, frontier) in &frontiers.jobs {
             let domain = domains.iter().find(|d| d.jobs.contains(job) && d.phase == "running");
@@ -453,17 +357,7 @@ fn freshness(origin: Origin) -> Arc<dyn TableProvider> {
 }
 
 fn barriers(origin: Origin) -> Arc<dyn TableProvider> {
-    let columns = schema(&[
-        ("domain", DataType::Int32),
-        ("epoch", DataType::Int64),
-        ("kind", DataType::Utf8),
-        ("injected_at", timestamptz()),
-        ("rows", DataType::Int64),
-        ("collect_us", DataType::Int64),
-        ("upload_us", DataType::Int64),
-        ("commit_us", DataType::Int64),
-    ]);
-    LazyTable::provider(columns, move |rows| {
+    LazyTable::provider(columns_of("barriers"), move |rows| {
         for b in origin.system.barriers() {
             let micros = |us: Option<u64>| us.map_or(ScalarValue::Null, long);
             rows.push(&[
@@ -482,17 +376,7 @@ fn barriers(origin: Origin) -> Arc<dyn TableProvider> {
 }
 
 fn sst_files(origin: Origin) -> Arc<dyn TableProvider> {
-    let columns = schema(&[
-        ("object", DataType::Utf8),
-        ("level", DataType::Int32),
-        ("size_bytes", DataType::Int64),
-        ("rows", DataType::Int64),
-        ("tombstones", DataType::Int64),
-        ("tables", DataType::Utf8),
-        ("first_epoch", DataType::Int64),
-        ("last_epoch", DataType::Int64),
-    ]);
-    LazyTable::provider(columns, move |rows| {
+    LazyTable::provider(columns_of("sst_files"), move |rows| {
         let version = origin.system.version();
         for (level, files) in version.levels.iter().enumerate() {
             for file in files {
@@ -514,16 +398,7 @@ fn sst_files(origin: Origin) -> Arc<dyn TableProvider> {
 }
 
 fn compactions(origin: Origin) -> Arc<dyn TableProvider> {
-    let columns = schema(&[
-        ("finished_at", timestamptz()),
-        ("duration_ms", DataType::Int64),
-        ("level", DataType::Int32),
-        ("input_files", DataType::Int64),
-        ("output_files", DataType::Int64),
-        ("input_bytes", DataType::Int64),
-        ("output_bytes", DataType::Int64),
-    ]);
-    LazyTable::provider(columns, move |rows| {
+    LazyTable::provider(columns_of("compactions"), move |rows| {
         for c in origin.system.compactions() {
             rows.push(&[
                 ("finished_at", time(c.finished_ms)),
@@ -540,15 +415,7 @@ fn compactions(origin: Origin) -> Arc<dyn TableProvider> {
 }
 
 fn nodes(origin: Origin) -> Arc<dyn TableProvider> {
-    let columns = schema(&[
-        ("id", DataType::Int64),
-        ("address", DataType::Utf8),
-        ("roles", DataType::Utf8),
-        ("state", DataType::Utf8),
-        ("started_at", timestamptz()),
-        ("version", DataType::Utf8),
-    ]);
-    LazyTable::provider(columns, move |rows| {
+    LazyTable::provider(columns_of("nodes"), move |rows| {
         for n in origin.system.nodes() {
             rows.push(&[
                 ("id", long(n.id)),
@@ -564,18 +431,7 @@ fn nodes(origin: Origin) -> Arc<dyn TableProvider> {
 }
 
 fn sessions(origin: Origin) -> Arc<dyn TableProvider> {
-    let columns = schema(&[
-        ("id", DataType::Int32),
-        ("protocol", DataType::Utf8),
-        ("user", DataType::Utf8),
-        ("database", DataType::Utf8),
-        ("peer", DataType::Utf8),
-        ("started_at", timestamptz()),
-        ("state", DataType::Utf8),
-        ("statement", DataType::Utf8),
-        ("active", DataType::Boolean),
-    ]);
-    LazyTable::provider(columns, move |rows| {
+    LazyTable::provider(columns_of("sessions"), move |rows| {
         let catalog = origin.view.catalog();
         for s in origin.system.sessions().into_iter().filter(|s| origin.may_see_role(&catalog, &s.user)) {
             let active = s.state == "active";
@@ -596,8 +452,7 @@ fn sessions(origin: Origin) -> Arc<dyn TableProvider> {
 }
 
 fn settings(origin: Origin) -> Arc<dyn TableProvider> {
-    let columns = schema(&[("name", DataType::Utf8), ("value", DataType::Utf8), ("source", DataType::Utf8)]);
-    LazyTable::provider(columns, move |rows| {
+    LazyTable::provider(columns_of("settings"), move |rows| {
         for s in origin.system.settings() {
             rows.push(&[("name", text(s.name)), ("value", text(s.value)), ("source", text(s.source))])?;
         }

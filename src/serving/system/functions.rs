@@ -1,12 +1,12 @@
-//! The functions of Postgres that psql, drivers and tools call and that datafusion-pg-catalog lacks, or answers for another server.
+//! The functions of Postgres that psql, drivers and tools call.
 
+use super::format_type::format_type;
 use super::{Origin, postgres, rights, routines};
 use crate::numbers::SessionNumbers;
 use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::datatypes::{DataType, Int64Type};
 use datafusion::error::{DataFusionError, Result as DfResult};
 use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility};
-use datafusion::prelude::SessionContext;
 use datafusion::scalar::ScalarValue;
 use eddyline_protocol::Catalog;
 use eddyline_types::{Error, Result, SqlState};
@@ -124,15 +124,8 @@ pub fn string(value: Option<&ScalarValue>) -> Option<String> {
     }
 }
 
-/// Registers what does not depend on the session.
-pub(crate) fn register(context: &SessionContext) {
-    for function in constants() {
-        context.register_udf(function);
-    }
-}
-
-/// Functions that always say the same here.
-fn constants() -> Vec<ScalarUDF> {
+/// Functions that depend on neither the session nor the catalog.
+pub(super) fn constants() -> Vec<ScalarUDF> {
     let mut all = Vec::new();
     let version = format!("PostgreSQL {}.0-eddyline-{} on Linux", 15, env!("CARGO_PKG_VERSION"));
     all.push(function("version", DataType::Utf8, move |_| text(version.clone())));
@@ -171,6 +164,9 @@ fn constants() -> Vec<ScalarUDF> {
     for name in ["pg_indexes_size", "pg_tablespace_size", "pg_stat_get_numscans"] {
         all.push(function(name, DataType::Int64, |_| Some(ScalarValue::Int64(Some(0)))));
     }
+    all.push(function("format_type", DataType::Utf8, |row| text(format_type(number(row.first())?, number(row.get(1))))));
+    // There are no partitions. psql expects at least the table itself.
+    all.push(function("pg_partition_ancestors", DataType::Utf8, |row| text(string(row.first())?)));
     all.push(function("pg_size_pretty", DataType::Utf8, |row| number(row.first()).and_then(|n| text(pretty_size(n)))));
     for name in ["getdatabaseencoding", "pg_encoding_to_char"] {
         all.push(function(name, DataType::Utf8, |_| text("UTF8")));
@@ -285,15 +281,13 @@ pub(super) fn class_of(catalog: &Catalog, wanted: &str, search_path: &[String]) 
 /// Settings that a query has changed, for its session to take over.
 pub type SettingChanges = Arc<parking_lot::Mutex<Vec<(String, Option<String>, bool)>>>;
 
-/// What a session's functions answer.
+/// The session state that SQL functions read.
 pub struct SessionFacts<'a> {
-    /// Whose rights the session has.
+    /// The current role.
     pub user: &'a str,
-    /// Who has connected.
+    /// The session user.
     pub login: &'a str,
-    /// Where it is connected.
     pub database: &'a str,
-    /// Number of the session.
     pub session_id: i32,
     /// Schemas that names are looked up in.
     pub search_path: &'a [String],
@@ -305,7 +299,7 @@ pub struct SessionFacts<'a> {
     pub check_setting: fn(&str, &str) -> Result<String>,
     /// Rewrites stored SQL for the search path.
     pub qualify: super::definitions::Qualify,
-    /// Where `nextval` and its kin look.
+    /// The state of `nextval`, `currval` and `lastval`.
     pub numbers: &'a Arc<SessionNumbers>,
 }
 

@@ -1,10 +1,16 @@
 //! The system's schemas: `pg_catalog`, `information_schema` and `eddy_catalog`.
 //!
-//! Reading order: [`state`] (what the node tells), [`table`] (tables made when they are scanned), [`eddy`], [`postgres`] with [`belongings`], and [`information`] (the schemas),
+//! Reading order: [`state`] (runtime statistics), [`table`] (tables made when they are scanned), [`eddy`], [`postgres`] and [`information`] (the schemas),
 //! [`functions`] (what psql and drivers call). Queries over them are planned by the SQL front end like all others.
 
 mod audit;
-mod belongings;
+mod builtin;
+mod eddy_columns;
+mod format_type;
+mod pg_depend;
+mod pg_description;
+mod pg_sequence;
+mod pg_sessions;
 pub mod capture;
 mod definitions;
 pub mod eddy;
@@ -30,28 +36,21 @@ pub use datafusion::scalar::ScalarValue;
 pub use functions::{SessionFacts, SettingChanges};
 pub use state::{AuditRow, BarrierRow, DomainRow, NodeRow, OperatorRow, SessionRow, SettingRow, ShardRow, SinkRow, SourceRow, SystemState};
 
-use crate::failure::from_datafusion;
 use crate::pin::ClusterView;
-use datafusion::catalog::{CatalogProviderList, MemoryCatalogProvider, MemoryCatalogProviderList, TableProvider};
+use datafusion::catalog::TableProvider;
 use datafusion::datasource::provider_as_source;
-use datafusion::execution::SessionState;
-use datafusion::execution::session_state::SessionStateBuilder;
-use datafusion::prelude::SessionContext;
-use datafusion_pg_catalog::pg_catalog::PgCatalogSchemaProvider;
-use datafusion_pg_catalog::pg_catalog::context::EmptyContextProvider;
-use eddyline_protocol::catalog::DEFAULT_SCHEMA;
+use eddyline_expr::registry;
 use eddyline_protocol::role::ROOT;
 use eddyline_protocol::visibility::HIDDEN;
 use eddyline_protocol::{Catalog, Relation};
 use eddyline_store::Store;
 use eddyline_types::{ObjectId, Result};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 /// What the system's tables are made from.
 #[derive(Clone)]
 pub(crate) struct Origin {
     pub store: Store,
-    /// The session's.
     pub database: Arc<str>,
     /// Who reads the tables. Rows and values are withheld when a table is scanned, so that no condition of a query sees them.
     pub user: Arc<str>,
@@ -63,7 +62,6 @@ pub(crate) struct Origin {
 /// The session that reads the system's tables.
 #[derive(Clone, Copy)]
 pub struct CatalogReader<'a> {
-    /// Its database.
     pub database: &'a str,
     /// Its current role.
     pub user: &'a str,
@@ -89,54 +87,29 @@ impl std::fmt::Debug for Origin {
     }
 }
 
-type Stock = PgCatalogSchemaProvider<Arc<dyn datafusion::catalog::CatalogProviderList>, EmptyContextProvider>;
-
-/// See the module's documentation. Cheap to clone.
+/// Resolves the tables and functions of the system schemas. Cheap to clone.
 #[derive(Clone)]
 pub struct SystemSchemas {
     origin: Origin,
-    inner: Arc<Inner>,
-}
-
-struct Inner {
-    /// Postgres' own tables as datafusion-pg-catalog brings them; ours come first.
-    stock: Arc<Stock>,
-    /// A state with Postgres' functions.
-    state: SessionState,
 }
 
 const DATABASE: &str = eddyline_protocol::database::DEFAULT_DATABASE;
-
-/// The query engine's state with our database as the default one.
-fn base_state(state: &SessionState) -> SessionState {
-    let config = state.config().clone().with_default_catalog_and_schema(DATABASE, DEFAULT_SCHEMA).with_information_schema(false);
-    let list = MemoryCatalogProviderList::new();
-    list.register_catalog(DATABASE.into(), Arc::new(MemoryCatalogProvider::new()));
-    SessionStateBuilder::new_from_existing(state.clone()).with_config(config).with_catalog_list(Arc::new(list)).build()
-}
 
 impl SystemSchemas {
     /// Names of the schemas.
     pub const NAMES: [&'static str; 3] = ["pg_catalog", "information_schema", "eddy_catalog"];
 
-    /// Sets the schemas up over a query engine's state.
-    pub fn new(state: &SessionState, store: Store, view: Arc<dyn ClusterView>, system: Arc<dyn SystemState>) -> Result<Self> {
+    /// The schemas as `root` sees them in the default database.
+    pub fn new(store: Store, view: Arc<dyn ClusterView>, system: Arc<dyn SystemState>) -> Self {
         let origin = Origin { store, view, system, database: DATABASE.into(), user: ROOT.into(), view_options: |_| Vec::new() };
-        let context = SessionContext::new_with_state(base_state(state));
-        datafusion_pg_catalog::setup_pg_catalog(&context, DATABASE, EmptyContextProvider).map_err(|e| from_datafusion(*e))?;
-        functions::register(&context);
-        // The provider that was just registered: a second one would decode all static tables again.
-        let registered = context.catalog(DATABASE).and_then(|catalog| catalog.schema("pg_catalog"));
-        let stock = registered.and_then(|schema| (schema as Arc<dyn std::any::Any + Send + Sync>).downcast::<Stock>().ok());
-        let stock = stock.ok_or_else(|| eddyline_types::Error::internal("pg_catalog was not registered"))?;
-        Ok(SystemSchemas { origin, inner: Arc::new(Inner { stock, state: context.state() }) })
+        SystemSchemas { origin }
     }
 
     /// The same schemas over a session's catalog.
     pub fn seen_through(&self, view: Arc<dyn ClusterView>, reader: CatalogReader<'_>) -> Self {
         let CatalogReader { database, user, view_options } = reader;
         let origin = Origin { view, database: database.into(), user: user.into(), view_options, ..self.origin.clone() };
-        SystemSchemas { origin, inner: self.inner.clone() }
+        SystemSchemas { origin }
     }
 
     /// A table, for a planner.
@@ -146,7 +119,7 @@ impl SystemSchemas {
 
     /// `pg_settings` of a session: names, values and descriptions.
     pub fn settings(all: Vec<(String, String, String)>) -> Option<Arc<dyn TableSource>> {
-        postgres::settings(all).map(provider_as_source)
+        pg_sessions::settings(all).map(provider_as_source)
     }
 
     /// The row of a sequence, from its last value and whether that was given out.
@@ -166,23 +139,7 @@ impl SystemSchemas {
             "eddy_catalog" => eddy::table(origin, name),
             "information_schema" => information::table(origin, name),
             "rw_catalog" => risingwave::table(origin, name),
-            "pg_catalog" => {
-                let stock = self.inner.stock.build_table_by_name(name).ok().flatten();
-                postgres::table(origin, name).or_else(|| match stock {
-                    Some(stock) => {
-                        let table = shapes::complete(name, stock.try_into_table_provider().ok()?);
-                        match name {
-                            "pg_proc" => routines::with_users(origin, table.ok()?, routines::routines).ok(),
-                            "pg_am" => routines::with_users(origin, table.ok()?, index_methods::methods).ok(),
-                            "pg_opclass" => routines::with_users(origin, table.ok()?, index_methods::classes).ok(),
-                            "pg_type" => routines::with_users(origin, table.ok()?, types::rows).ok(),
-                            _ => table.ok(),
-                        }
-                    }
-                    // There is nothing of what it lists.
-                    None => Some(table::LazyTable::provider(shapes::schema(name)?, |_| Ok(()))),
-                })
-            }
+            "pg_catalog" => postgres::table(origin, name),
             _ => None,
         }
     }
@@ -200,12 +157,13 @@ impl SystemSchemas {
 
     /// A function that the system's schemas have, but for those of [`SystemSchemas::session_functions`].
     pub fn scalar_function(&self, name: &str) -> Option<Arc<ScalarUDF>> {
-        self.inner.state.scalar_functions().get(name).cloned()
+        static STATELESS: LazyLock<Vec<Arc<ScalarUDF>>> = LazyLock::new(|| functions::constants().into_iter().map(Arc::new).collect());
+        STATELESS.iter().find(|function| function.name() == name).or_else(|| registry::session_state().scalar_functions().get(name)).cloned()
     }
 
     /// A function in FROM.
     pub fn table_function(&self, name: &str) -> Option<Arc<TableFunction>> {
-        self.inner.state.table_functions().get(name).cloned()
+        (name == builtin::KEYWORDS).then(|| Arc::new(builtin::keywords_function()))
     }
 
     /// Functions whose answer depends on the session, such as `current_schema`.

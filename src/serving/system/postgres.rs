@@ -1,11 +1,12 @@
-//! `pg_catalog`: the tables that describe user relations, made from our catalog. The rest (types, functions, operators, and what is empty here) comes from
-//! datafusion-pg-catalog. Object ids are stable: they are made from the numbers of the catalog.
+//! `pg_catalog`: the rows that describe user objects, after those of [`builtin`]. OIDs are stable, because they derive from object IDs.
 
 use super::index_methods::{self, BTREE};
+use super::pg_sessions::{activity, gssapi};
 use super::rights::{acl, later, members, role_oid, roles};
 use super::table::{LazyTable, Rows, flag, int, maybe_text, text, time};
-use super::{Origin, belongings, keys, shapes};
-use arrow::datatypes::{DataType, SchemaRef};
+use super::{Origin, builtin, keys, pg_depend, pg_description, pg_sequence, routines, shapes, types};
+use arrow::array::RecordBatch;
+use arrow::datatypes::DataType;
 use datafusion::catalog::TableProvider;
 use datafusion::scalar::ScalarValue;
 use eddyline_protocol::catalog::{DEFAULT_SCHEMA, Identity, TEMPORARY};
@@ -150,49 +151,51 @@ pub(super) fn shown(relation: &Relation) -> impl Iterator<Item = (usize, &Column
 
 /// A table by its name.
 pub(crate) fn table(origin: &Origin, name: &str) -> Option<Arc<dyn TableProvider>> {
-    let origin = origin.clone();
-    let stock = shapes::schema(name);
-    let for_reader = |schema: SchemaRef, make: Box<dyn Fn(&Origin, &mut Rows) -> Result<()> + Send + Sync>| {
+    let columns = shapes::schema(name)?;
+    let for_reader = |make: Box<dyn Fn(&Origin, &mut Rows) -> Result<()> + Send + Sync>| {
         let origin = origin.clone();
         let table = int(system_oid(name).unwrap_or(0));
-        LazyTable::provider(schema, move |rows| {
+        let fixed = builtin::rows(name).cloned().unwrap_or_else(|| RecordBatch::new_empty(columns.clone()));
+        LazyTable::extending(fixed, move |rows| {
             make(&origin, rows)?;
             rows.fill("tableoid", &table)
         })
     };
-    let from_catalog = |schema: SchemaRef, make: fn(&Catalog, &mut Rows) -> Result<()>| {
-        for_reader(schema, Box::new(move |origin, rows| make(&origin.view.catalog(), rows)))
-    };
+    let from_catalog =
+        |make: fn(&Catalog, &mut Rows) -> Result<()>| for_reader(Box::new(move |origin, rows| make(&origin.view.catalog(), rows)));
     Some(match name {
-        "pg_class" => for_reader(stock?, Box::new(classes)),
-        "pg_attribute" => from_catalog(stock?, attributes),
-        "pg_namespace" => from_catalog(stock?, namespace_rows),
-        "pg_index" => from_catalog(stock?, keys::indexes),
-        "pg_constraint" => from_catalog(stock?, keys::constraints),
-        "pg_attrdef" => from_catalog(stock?, defaults),
-        "pg_database" => from_catalog(stock?, databases),
-        "pg_tables" => from_catalog(stock?, tables),
-        "pg_views" => from_catalog(stock?, views),
-        "pg_matviews" => from_catalog(stock?, matviews),
-        "pg_roles" => from_catalog(stock?, role_rows),
-        "pg_foreign_table" => from_catalog(stock?, foreign_tables),
-        "pg_foreign_server" => from_catalog(stock?, foreign_servers),
-        "pg_indexes" => from_catalog(stock?, keys::definitions),
-        "pg_user" => from_catalog(stock?, users),
-        "pg_auth_members" => from_catalog(stock?, members),
-        "pg_default_acl" => from_catalog(stock?, later),
-        // Those of datafusion-pg-catalog tell of views and tables that are not here.
-        "pg_shdepend" | "pg_init_privs" => LazyTable::provider(stock?, |_| Ok(())),
-        "pg_enum" => from_catalog(stock?, super::types::labels),
-        "pg_rewrite" => from_catalog(stock?, belongings::rules),
-        "pg_depend" => from_catalog(stock?, belongings::dependencies),
-        "pg_description" => from_catalog(stock?, belongings::descriptions),
-        "pg_sequence" => from_catalog(stock?, belongings::sequences),
-        "pg_sequences" => for_reader(stock?, Box::new(belongings::sequence_rows)),
-        "pg_stat_activity" => activity(origin, shapes::nullable(&*stock?)),
-        "pg_stat_user_tables" => from_catalog(stock?, table_statistics),
-        "pg_extension" => from_catalog(stock?, belongings::extensions),
-        _ => return None,
+        "pg_class" => for_reader(Box::new(classes)),
+        "pg_attribute" => from_catalog(attributes),
+        "pg_namespace" => from_catalog(namespace_rows),
+        "pg_index" => from_catalog(keys::indexes),
+        "pg_constraint" => from_catalog(keys::constraints),
+        "pg_attrdef" => from_catalog(defaults),
+        "pg_database" => from_catalog(databases),
+        "pg_tables" => from_catalog(tables),
+        "pg_views" => from_catalog(views),
+        "pg_matviews" => from_catalog(matviews),
+        "pg_roles" | "pg_authid" => from_catalog(role_rows),
+        "pg_foreign_table" => from_catalog(foreign_tables),
+        "pg_foreign_server" => from_catalog(foreign_servers),
+        "pg_indexes" => from_catalog(keys::definitions),
+        "pg_user" => from_catalog(users),
+        "pg_auth_members" => from_catalog(members),
+        "pg_default_acl" => from_catalog(later),
+        "pg_proc" => from_catalog(routines::routines),
+        "pg_am" => from_catalog(index_methods::methods),
+        "pg_opclass" => from_catalog(index_methods::classes),
+        "pg_type" => from_catalog(types::rows),
+        "pg_stat_gssapi" => for_reader(Box::new(gssapi)),
+        "pg_enum" => from_catalog(types::labels),
+        "pg_rewrite" => from_catalog(pg_depend::rules),
+        "pg_depend" => from_catalog(pg_depend::dependencies),
+        "pg_description" => from_catalog(pg_description::descriptions),
+        "pg_sequence" => from_catalog(pg_sequence::sequences),
+        "pg_sequences" => for_reader(Box::new(pg_sequence::sequence_rows)),
+        "pg_stat_activity" => activity(origin.clone(), shapes::nullable(&columns)),
+        "pg_stat_user_tables" => from_catalog(table_statistics),
+        "pg_extension" => from_catalog(pg_depend::extensions),
+        _ => from_catalog(|_, _| Ok(())),
     })
 }
 
@@ -324,7 +327,7 @@ fn attributes(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
 pub(super) fn attribute(catalog: &Catalog, of: i32, number: usize, column: &ColumnDef, is_required: bool, rows: &mut Rows) -> Result<()> {
     let (type_oid, length) = match column.text_length() {
         Some(limited) => (if limited.blanks_ignored { 1042 } else { 1043 }, -1),
-        None => super::types::oid_of_column(catalog, column).map_or_else(|| type_oid(&column.data_type), |oid| (oid, -1)),
+        None => types::oid_of_column(catalog, column).map_or_else(|| type_oid(&column.data_type), |oid| (oid, -1)),
     };
     let modifier = column.text_length().map_or_else(|| sql_types::type_modifier(&column.data_type), |l| l.chars as i32 + 4);
     let is_text = matches!(type_oid, 25 | 1009 | 1042 | 1043);
@@ -536,41 +539,3 @@ fn foreign_servers(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
     Ok(())
 }
 
-/// `pg_settings` of a session: name, value and description.
-pub fn settings(all: Vec<(String, String, String)>) -> Option<Arc<dyn TableProvider>> {
-    Some(LazyTable::provider(shapes::schema("pg_settings")?, move |rows| {
-        all.iter().try_for_each(|(name, value, description)| {
-            rows.push(&[
-                ("name", text(name)),
-                ("setting", text(value)),
-                ("short_desc", text(description)),
-                ("context", text("user")),
-                ("vartype", text("string")),
-                ("source", text("session")),
-                ("reset_val", text(value)),
-            ])
-        })
-    }))
-}
-
-fn activity(origin: Origin, columns: SchemaRef) -> Arc<dyn TableProvider> {
-    LazyTable::provider(columns, move |rows| {
-        let catalog = origin.view.catalog();
-        for s in origin.system.sessions().into_iter().filter(|s| origin.may_see_role(&catalog, &s.user)) {
-            rows.push(&[
-                ("datid", int(database_oid(&catalog, &s.database))),
-                ("datname", text(s.database)),
-                ("pid", int(s.id)),
-                ("usesysid", int(role_oid(&catalog, &s.user))),
-                ("usename", text(s.user)),
-                ("application_name", text(s.protocol)),
-                ("client_addr", text(s.peer)),
-                ("backend_start", time(s.started_ms)),
-                ("state", text(s.state)),
-                ("query", text(s.statement)),
-                ("backend_type", text("client backend")),
-            ])?;
-        }
-        Ok(())
-    })
-}

@@ -1,8 +1,9 @@
-//! Users and their rights, as the system's tables and functions tell of them.
+//! Roles and privileges in system tables and functions.
 
 use super::functions::{class_of, fallible, number, string};
 use super::postgres::{database_oid, namespace_oid, namespaces, relation_of};
-use super::table::{LazyTable, Rows, flag, int, schema as schema_of, text, time, timestamptz};
+use super::eddy_columns::columns_of;
+use super::table::{LazyTable, Rows, flag, int, text, time};
 use super::{DATABASE, Origin, SessionFacts};
 use arrow::datatypes::DataType;
 use datafusion::catalog::TableProvider;
@@ -22,7 +23,7 @@ pub(super) fn roles(catalog: &Catalog) -> impl Iterator<Item = (&str, Role)> {
     [(ROOT, root)].into_iter().chain(others)
 }
 
-/// The object id of a role. Who logged in without being known is as good as `root`.
+/// The object id of a role. A login without a role counts as `root`.
 pub(super) fn role_oid(catalog: &Catalog, name: &str) -> i32 {
     catalog.roles.get(name).map_or(ROOT_OID, |role| role.oid) as i32
 }
@@ -87,9 +88,7 @@ pub(super) fn later(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
 
 /// `eddy_catalog.tokens`.
 pub(super) fn tokens(origin: Origin) -> Arc<dyn TableProvider> {
-    let columns =
-        schema_of(&[("name", DataType::Utf8), ("user", DataType::Utf8), ("created_at", timestamptz()), ("valid_until", timestamptz())]);
-    LazyTable::provider(columns, move |rows| {
+    LazyTable::provider(columns_of("tokens"), move |rows| {
         let catalog = origin.view.catalog();
         for (name, token) in catalog.tokens.iter().filter(|(_, token)| origin.may_see_role(&catalog, &token.user)) {
             rows.push(&[
@@ -205,7 +204,7 @@ fn has(catalog: &Catalog, user: &str, object: &Object, rights: &str) -> Result<b
     Ok(false)
 }
 
-/// `has_table_privilege` and its kin: of the session's user, or of the one that is the first argument.
+/// `has_table_privilege` and related functions: of the session's user, or of the one that is the first argument.
 pub(super) fn functions(facts: &SessionFacts<'_>, origin: &Origin) -> Vec<ScalarUDF> {
     // With how many arguments there are without a user.
     let all: [(&str, usize, Find); 8] = [

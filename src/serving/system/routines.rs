@@ -1,36 +1,18 @@
-//! Functions of users: their rows of `pg_proc`, beside Postgres' own, and what says how they are called.
+//! User-defined functions in `pg_proc`, and their signatures and definitions.
 
 use super::rights::{acl, role_oid};
-use super::table::{LazyTable, Rows, flag, int, text};
-use super::{Origin, postgres};
+use super::table::{Rows, flag, int, text};
+use super::postgres;
 use arrow::datatypes::DataType;
-use datafusion::catalog::TableProvider;
-use datafusion::datasource::{ViewTable, provider_as_source};
-use datafusion::error::Result as DfResult;
-use datafusion::logical_expr::LogicalPlanBuilder;
 use datafusion::scalar::ScalarValue;
 use eddyline_protocol::function::{Argument, Function, Returns};
 use eddyline_protocol::rights::Object;
 use eddyline_protocol::{Catalog, Relation};
 use eddyline_types::{Result, sql_types};
-use std::sync::Arc;
 
-/// The language SQL, and the type of rows, in Postgres' numbers.
+/// The OIDs of the language `sql` and the type `record`.
 const SQL: i32 = 14;
 const RECORD: u32 = 2249;
-
-/// A table of PostgreSQL's own objects with ours and those of users.
-pub(super) fn with_users(
-    origin: &Origin,
-    stock: Arc<dyn TableProvider>,
-    make: fn(&Catalog, &mut Rows) -> Result<()>,
-) -> DfResult<Arc<dyn TableProvider>> {
-    let view = origin.view.clone();
-    let own = LazyTable::provider(stock.schema(), move |rows| make(&view.catalog(), rows));
-    let own = LogicalPlanBuilder::scan("objects", provider_as_source(own), None)?.build()?;
-    let plan = LogicalPlanBuilder::scan("objects", provider_as_source(stock), None)?.union(own)?.build()?;
-    Ok(Arc::new(ViewTable::new(plan, None)))
-}
 
 fn functions(catalog: &Catalog) -> impl Iterator<Item = (&Relation, &Function)> {
     catalog.relations.values().filter_map(|r| Some((r.as_ref(), r.function.as_ref()?)))
@@ -99,7 +81,7 @@ pub(super) fn identity(catalog: &Catalog, oid: i32) -> Option<String> {
     Some(of(catalog, oid).map_or_else(String::new, |(_, f)| listed(&f.arguments, false)))
 }
 
-/// What stands behind RETURNS.
+/// The RETURNS clause.
 pub(super) fn result(catalog: &Catalog, oid: i32) -> Option<String> {
     let (_, function) = of(catalog, oid)?;
     Some(match &function.returns {

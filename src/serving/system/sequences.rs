@@ -67,7 +67,7 @@ pub(super) fn functions(facts: &SessionFacts<'_>, origin: &Origin) -> Vec<Scalar
     [(Which::Next, &[1][..]), (Which::Current, &[1]), (Which::Set, &[2, 3]), (Which::Last, &[0])].into_iter().map(one).collect()
 }
 
-/// Waits for what meta has to say. Who computes expressions may block here: queries have threads of their own.
+/// Blocks on a request to meta, which is safe because queries have their own threads.
 fn wait<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
     spawn::waiting(|| spawn::handle().block_on(work))
 }
@@ -93,7 +93,7 @@ impl SequenceFunction {
             }
             Some(r) if !self.is_allowed(&catalog, r) => {
                 let message = format!("permission denied for sequence {}", r.name);
-                Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, message).with_hint("nextval needs the right to USAGE, setval to UPDATE."))
+                Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, message).with_hint("nextval needs the USAGE privilege, and setval needs UPDATE."))
             }
             Some(r) => Ok(Some(r.clone())),
         }

@@ -2,11 +2,6 @@
 
 use super::table::timestamptz;
 use arrow::datatypes::{DataType, Field, IntervalUnit, Schema, SchemaRef};
-use datafusion::catalog::TableProvider;
-use datafusion::datasource::{ViewTable, provider_as_source};
-use datafusion::error::Result as DfResult;
-use datafusion::logical_expr::{Expr, LogicalPlanBuilder, col, lit};
-use datafusion::scalar::ScalarValue;
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
@@ -45,7 +40,7 @@ fn columns_of(table: &str, text: &str) -> SchemaRef {
     Arc::new(Schema::new(fields.chain(number).collect::<Vec<_>>()))
 }
 
-fn data_type(name: &str) -> DataType {
+pub(super) fn data_type(name: &str) -> DataType {
     if let Some(element) = name.strip_suffix("[]") {
         return eddyline_expr::functions::types::list_of(data_type(element));
     }
@@ -74,44 +69,6 @@ pub(super) fn schema(table: &str) -> Option<SchemaRef> {
 /// For a view whose missing values are unknown.
 pub(super) fn nullable(of: &Schema) -> SchemaRef {
     Arc::new(Schema::new(of.fields().iter().map(|field| Field::clone(field).with_nullable(true)).collect::<Vec<_>>()))
-}
-
-/// Reads the text of an `oidvector`.
-fn numbers(of: &DataType) -> datafusion::logical_expr::ScalarUDF {
-    super::functions::fallible("eddy_oidvector", of.clone(), |row| {
-        let text = super::functions::string(row.first()).unwrap_or_default();
-        let oids: Vec<ScalarValue> =
-            text.split(|c: char| !c.is_ascii_digit()).filter_map(|oid| oid.parse::<u32>().ok()).map(Into::into).collect();
-        Ok(Some(ScalarValue::List(ScalarValue::new_list_nullable(&oids, &DataType::UInt32))))
-    })
-}
-
-/// A table with all columns that PostgreSQL has: those that it lacks are NULL.
-pub(super) fn complete(name: &str, table: Arc<dyn TableProvider>) -> DfResult<Arc<dyn TableProvider>> {
-    let Some(wanted) = schema(name) else { return Ok(table) };
-    let has = table.schema();
-    let columns = wanted.fields().iter().map(|field| {
-        let own = has
-            .field_with_name(field.name())
-            .ok()
-            .filter(|own| matches!(own.data_type(), DataType::List(_)) == matches!(field.data_type(), DataType::List(_)));
-        match own {
-            None if has.field_with_name(field.name()).is_ok() && field.name() == "proargtypes" => {
-                numbers(field.data_type()).call(vec![col(field.name())]).alias(field.name())
-            }
-            Some(own) if own.data_type().is_integer() != field.data_type().is_integer() => col(field.name()),
-            Some(_) => {
-                Expr::Cast(datafusion::logical_expr::Cast::new(Box::new(col(field.name())), field.data_type().clone())).alias(field.name())
-            }
-            None if field.name() == "tableoid" => {
-                lit(ScalarValue::UInt32(super::postgres::system_oid(name).map(|oid| oid as u32))).alias(field.name())
-            }
-            None => lit(ScalarValue::try_from(field.data_type()).unwrap_or(ScalarValue::Null)).alias(field.name()),
-        }
-    });
-    let columns: Vec<Expr> = columns.collect();
-    let plan = LogicalPlanBuilder::scan(name, provider_as_source(table), None)?.project(columns)?.build()?;
-    Ok(Arc::new(ViewTable::new(plan, None)))
 }
 
 #[cfg(test)]

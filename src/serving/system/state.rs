@@ -1,4 +1,4 @@
-//! What a node tells about itself, for `eddy_catalog`. Implemented by `Node`, which knows every engine.
+//! Runtime state of a node, for `eddy_catalog`. Implemented by `Node`, which knows every engine.
 
 use eddyline_protocol::control::JobFigures;
 use eddyline_protocol::visibility::HIDDEN;
@@ -7,14 +7,13 @@ use eddyline_store::compactions::Compaction;
 use eddyline_types::{DomainId, Epoch, JobId, NodeId, ObjectId, ShardId};
 use std::sync::Arc;
 
-/// Figures of a node. Every method answers from memory and at once; what a node does not know is empty.
+/// Runtime statistics. Methods read memory without blocking, and return nothing for roles that the node lacks.
 pub trait SystemState: Send + Sync + 'static {
-    /// The one method that waits: it fetches the figures of other nodes' shards, so that a query sees the effects of earlier statements.
+    /// The one method that waits: it fetches the statistics of other nodes' shards, so that a query sees the effects of earlier statements.
     fn refresh(&self) -> futures::future::BoxFuture<'_, ()> {
         Box::pin(async {})
     }
 
-    /// Figures of running jobs.
     fn job_figures(&self) -> JobFigures {
         JobFigures::new()
     }
@@ -24,7 +23,7 @@ pub trait SystemState: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// Splits of sources, with who reads them.
+    /// Splits of sources, per reading job.
     fn sources(&self) -> Vec<SourceRow> {
         Vec::new()
     }
@@ -54,7 +53,6 @@ pub trait SystemState: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// Nodes of the cluster.
     fn nodes(&self) -> Vec<NodeRow> {
         Vec::new()
     }
@@ -69,7 +67,7 @@ pub trait SystemState: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// Who came in and who changed what; the frontend's.
+    /// The frontend's audit log.
     fn audit(&self) -> Vec<AuditRow> {
         Vec::new()
     }
@@ -78,7 +76,6 @@ pub trait SystemState: Send + Sync + 'static {
 /// One shard; times in microseconds since it was built.
 #[derive(Clone, Debug)]
 pub struct ShardRow {
-    /// Its job.
     pub job: JobId,
     /// Its fragment and position.
     pub shard: ShardId,
@@ -86,15 +83,13 @@ pub struct ShardRow {
     pub node: NodeId,
     /// Head and chain.
     pub operators: String,
-    /// Rows that entered.
     pub rows_in: u64,
-    /// Rows that left.
     pub rows_out: u64,
-    /// At work.
+    /// Processing time.
     pub busy_us: u64,
-    /// Waiting for receivers.
+    /// Time under backpressure.
     pub blocked_us: u64,
-    /// Messages that wait for it.
+    /// Messages in its mailbox.
     pub queued: u64,
     /// Bytes of its operators' state.
     pub state_bytes: u64,
@@ -102,27 +97,26 @@ pub struct ShardRow {
     pub parts: Vec<OperatorRow>,
 }
 
-/// A split of a source, with who reads it.
+/// A split of a source, as one job reads it.
 #[derive(Clone, Debug)]
 pub struct SourceRow {
     /// The source or table.
     pub source: ObjectId,
-    /// Who reads it.
+    /// The reading job.
     pub job: JobId,
     /// A partition, a file, ... Empty if the reader has an outage and no split yet.
     pub split: String,
     /// After the last row that was read.
     pub offset: String,
-    /// Where the offset will be when nothing waits, if it is known.
+    /// The latest available offset, if known.
     pub end: Option<String>,
-    /// Why the reader cannot go on at the moment.
+    /// Why the reader is retrying.
     pub outage: Option<String>,
 }
 
 /// The delivery of one sink.
 #[derive(Clone, Debug)]
 pub struct SinkRow {
-    /// Its job.
     pub job: JobId,
     /// Changes that the target took since the node started.
     pub delivered: u64,
@@ -130,9 +124,9 @@ pub struct SinkRow {
     pub backlog: u64,
     /// When all that was committed had been delivered, milliseconds since the Unix epoch; 0: not since the node started.
     pub caught_up_ms: u64,
-    /// Why it does not go on.
+    /// The last delivery error.
     pub error: Option<String>,
-    /// It waits for the user.
+    /// Delivery has stopped until a statement resumes it.
     pub is_stopped: bool,
 }
 
@@ -141,26 +135,18 @@ pub struct SinkRow {
 pub struct OperatorRow {
     /// Name and number.
     pub name: Arc<str>,
-    /// Rows that it took.
     pub rows_in: u64,
-    /// Rows that it put out.
     pub rows_out: u64,
-    /// At work, microseconds.
+    /// Processing time.
     pub busy_us: u64,
-    /// Rows of its state.
     pub state_rows: u64,
-    /// Bytes of its state.
     pub state_bytes: u64,
-    /// The watermarks that it shows.
     pub watermarks: Vec<eddyline_protocol::watermark::WatermarkStatus>,
 }
 
-/// One domain.
 #[derive(Clone, Debug, Default)]
 pub struct DomainRow {
-    /// Its number.
     pub id: DomainId,
-    /// Its jobs.
     pub jobs: Vec<JobId>,
     /// `building`, `running`, `resetting`, `waiting`, ...
     pub phase: String,
@@ -180,12 +166,9 @@ impl DomainRow {
     }
 }
 
-/// One barrier.
 #[derive(Clone, Debug, Default)]
 pub struct BarrierRow {
-    /// Its domain.
     pub domain: DomainId,
-    /// Its epoch.
     pub epoch: Epoch,
     /// `initial`, `plain`, `checkpoint`.
     pub kind: String,
@@ -201,12 +184,9 @@ pub struct BarrierRow {
     pub commit_us: Option<u64>,
 }
 
-/// One node.
 #[derive(Clone, Debug, Default)]
 pub struct NodeRow {
-    /// Its number.
     pub id: u64,
-    /// Where it listens.
     pub address: String,
     /// `meta,compute,...`.
     pub roles: String,
@@ -221,28 +201,23 @@ pub struct NodeRow {
 /// One setting of the node.
 #[derive(Clone, Debug, Default)]
 pub struct SettingRow {
-    /// Its name.
     pub name: String,
-    /// Its value.
     pub value: String,
     /// `flag`, `environment`, `file`, `default`.
     pub source: String,
 }
 
-/// Something that is to be known later.
+/// An entry of the audit log.
 #[derive(Clone, Debug)]
 pub struct AuditRow {
     /// Milliseconds since the Unix epoch.
     pub time_ms: u64,
     /// `login` or `statement`.
     pub event: &'static str,
-    /// User.
     pub user: String,
-    /// Peer address.
     pub peer: String,
     /// `pg` or `http`.
     pub protocol: &'static str,
-    /// What was run.
     pub statement: Option<String>,
     /// `00000`, or that of its error.
     pub sqlstate: String,
@@ -251,15 +226,11 @@ pub struct AuditRow {
 /// One connected client.
 #[derive(Clone, Debug, Default)]
 pub struct SessionRow {
-    /// Its number.
     pub id: i32,
     /// `pg` or `http`.
     pub protocol: String,
-    /// User.
     pub user: String,
-    /// Database.
     pub database: String,
-    /// Peer address.
     pub peer: String,
     /// Milliseconds since the Unix epoch.
     pub started_ms: u64,

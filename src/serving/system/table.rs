@@ -19,27 +19,33 @@ type Make = Arc<dyn Fn(&mut Rows) -> Result<()> + Send + Sync>;
 
 /// A table whose rows are made when it is scanned.
 pub struct LazyTable {
-    schema: SchemaRef,
+    /// Rows that precede the generated ones; also gives the schema.
+    fixed: RecordBatch,
     make: Make,
 }
 
 impl std::fmt::Debug for LazyTable {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "LazyTable({} columns)", self.schema.fields().len())
+        write!(f, "LazyTable({} columns)", self.fixed.num_columns())
     }
 }
 
 impl LazyTable {
     /// A table with this schema whose rows `make` pushes.
     pub fn provider(schema: SchemaRef, make: impl Fn(&mut Rows) -> Result<()> + Send + Sync + 'static) -> Arc<dyn TableProvider> {
-        Arc::new(LazyTable { schema, make: Arc::new(make) })
+        Self::extending(RecordBatch::new_empty(schema), make)
+    }
+
+    /// A table of fixed rows, followed by those that `make` pushes.
+    pub fn extending(fixed: RecordBatch, make: impl Fn(&mut Rows) -> Result<()> + Send + Sync + 'static) -> Arc<dyn TableProvider> {
+        Arc::new(LazyTable { fixed, make: Arc::new(make) })
     }
 }
 
 #[async_trait]
 impl TableProvider for LazyTable {
     fn schema(&self) -> SchemaRef {
-        self.schema.clone()
+        self.fixed.schema()
     }
 
     fn table_type(&self) -> TableType {
@@ -53,14 +59,15 @@ impl TableProvider for LazyTable {
         _: &[Expr],
         _: Option<usize>,
     ) -> DfResult<Arc<dyn ExecutionPlan>> {
-        let mut rows = Rows::new(self.schema.clone());
+        let mut rows = Rows::new(self.schema());
         (self.make)(&mut rows).map_err(into_datafusion)?;
         let batch = rows.finish().map_err(into_datafusion)?;
-        Ok(MemorySourceConfig::try_new_exec(&[vec![batch]], self.schema.clone(), projection.cloned())?)
+        let batches = if self.fixed.num_rows() == 0 { vec![batch] } else { vec![self.fixed.clone(), batch] };
+        Ok(MemorySourceConfig::try_new_exec(&[batches], self.schema(), projection.cloned())?)
     }
 }
 
-/// A table with figures of shards, which are refreshed before each scan.
+/// A table of shard statistics, which are refreshed before each scan.
 pub(super) struct LiveTable {
     pub table: Arc<dyn TableProvider>,
     pub system: Arc<dyn super::SystemState>,
@@ -102,7 +109,6 @@ pub struct Rows {
 }
 
 impl Rows {
-    /// No rows yet.
     pub fn new(schema: SchemaRef) -> Self {
         let columns = vec![Vec::new(); schema.fields().len()];
         Rows { schema, columns, count: 0 }
@@ -129,7 +135,6 @@ impl Rows {
         Ok(())
     }
 
-    /// The rows.
     pub fn finish(self) -> Result<RecordBatch> {
         let mut arrays: Vec<ArrayRef> = Vec::with_capacity(self.columns.len());
         for (column, field) in self.columns.into_iter().zip(self.schema.fields()) {
@@ -172,32 +177,27 @@ pub fn time(millis: u64) -> ScalarValue {
     ScalarValue::TimestampMicrosecond(micros, Some("UTC".into()))
 }
 
-/// An unsigned number.
+/// A `bigint`, saturating.
 pub fn long(value: u64) -> ScalarValue {
     ScalarValue::Int64(Some(i64::try_from(value).unwrap_or(i64::MAX)))
 }
 
-/// A number of 64 bits.
 pub fn signed(value: i64) -> ScalarValue {
     ScalarValue::Int64(Some(value))
 }
 
-/// A number.
 pub fn int(value: i32) -> ScalarValue {
     ScalarValue::Int32(Some(value))
 }
 
-/// A text.
 pub fn text(value: impl Into<String>) -> ScalarValue {
     ScalarValue::Utf8(Some(value.into()))
 }
 
-/// A text or NULL.
 pub fn maybe_text(value: Option<impl Into<String>>) -> ScalarValue {
     ScalarValue::Utf8(value.map(Into::into))
 }
 
-/// A truth value.
 pub fn flag(value: bool) -> ScalarValue {
     ScalarValue::Boolean(Some(value))
 }

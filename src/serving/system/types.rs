@@ -41,7 +41,6 @@ pub(super) fn rows(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
     let vector = (VECTOR_OIDS, [DEFAULT_SCHEMA, PG_VECTOR.name, ROOT], ("b", "U", 0));
     for ([oid, array_oid], [schema, name, owner], (kind, category, class)) in own.chain([vector]) {
         let common = [
-            ("tableoid", int(postgres::system_oid("pg_type").unwrap_or(0))),
             ("typnamespace", int(postgres::namespace_oid(&namespaces, schema))),
             ("typowner", int(role_oid(catalog, owner))),
             ("typlen", int(-1)),
@@ -76,18 +75,15 @@ pub(super) fn with_oid(catalog: &Catalog, oid: i32) -> Option<&Relation> {
     postgres::relation_of(catalog, oid % ARRAY_OFFSET).map(AsRef::as_ref).filter(|of| of.kind == RelationKind::Type)
 }
 
-/// The name of a type that datafusion-pg-catalog's `format_type` does not know.
+/// The name of `vector`, of a user-defined type, or of an array of them.
 pub(super) fn name(catalog: &Catalog, oid: i32, modifier: Option<i32>, search_path: &[String]) -> Option<String> {
     if let Some(at) = VECTOR_OIDS.iter().position(|own| *own == oid) {
         let schema = if search_path.iter().any(|schema| schema == DEFAULT_SCHEMA) { "" } else { "public." };
         let length = modifier.filter(|length| *length > 0).map(|length| format!("({length})")).unwrap_or_default();
         return Some(format!("{schema}vector{length}{}", ["", "[]"][at]));
     }
-    let builtin = sql_types::from_oid(oid as u32).map(|of| sql_types::sql_name(&of));
-    let builtin = builtin.filter(|name| name.starts_with("inet") || name.starts_with("cidr") || name == "interval[]");
-    let record = (oid as u32 == sql_types::PG_RECORD.oid).then(|| "record".to_owned());
-    let own = || postgres::name_of(catalog, postgres::oid(with_oid(catalog, oid)?), search_path);
-    builtin.or(record).or_else(|| Some(format!("{}{}", own()?, if oid > ARRAY_OFFSET { "[]" } else { "" })))
+    let name = postgres::name_of(catalog, postgres::oid(with_oid(catalog, oid)?), search_path)?;
+    Some(format!("{name}{}", if oid > ARRAY_OFFSET { "[]" } else { "" }))
 }
 
 pub(super) fn oid(catalog: &Catalog, name: &str, search_path: &[String]) -> Option<i32> {

@@ -2,7 +2,8 @@
 
 use super::Origin;
 use super::state::ShardRow;
-use super::table::{LazyTable, int, long, maybe_text, schema, text, timestamptz};
+use super::eddy_columns::columns_of;
+use super::table::{LazyTable, int, long, maybe_text, text};
 use arrow::datatypes::DataType;
 use datafusion::catalog::TableProvider;
 use datafusion::scalar::ScalarValue;
@@ -90,20 +91,7 @@ impl WatermarkRow {
 }
 
 pub(super) fn table(origin: Origin) -> Arc<dyn TableProvider> {
-    let columns = schema(&[
-        ("job", DataType::Int32),
-        ("name", DataType::Utf8),
-        ("relation", DataType::Utf8),
-        ("column_name", DataType::Utf8),
-        ("watermark", timestamptz()),
-        ("value", DataType::Int64),
-        ("lag_seconds", DataType::Float64),
-        ("status", DataType::Utf8),
-        ("held_by", DataType::Utf8),
-        ("held_by_split", DataType::Utf8),
-        ("late_rows", DataType::Int64),
-    ]);
-    LazyTable::provider(columns, move |rows| {
+    LazyTable::provider(columns_of("watermarks"), move |rows| {
         let catalog = origin.view.catalog();
         for row in watermark_rows(&catalog, &origin.system.shards()) {
             // A watermark is a value of a column upstream.

@@ -1,22 +1,21 @@
-//! `pg_catalog`: what belongs to relations: comments, sequences, rules of views, and what depends on what.
+//! `pg_depend`, and the extensions and view rules that it refers to.
 
-use super::postgres::{OWNER_OID, default_of, default_oid, namespace_oid, namespaces, oid, shown, system_relations, type_oid, visible};
-use super::table::{Rows, flag, int, signed, text};
+use super::postgres::{OWNER_OID, default_of, default_oid, namespace_oid, namespaces, oid, shown, system_relations, visible};
+use super::table::{Rows, flag, int, text};
 use datafusion::scalar::ScalarValue;
 use eddyline_protocol::{Catalog, Relation, RelationKind};
 use eddyline_types::Result;
 
-/// The number of `pg_class`.
+/// The OID of `pg_class`.
 const CLASS: i32 = 1259;
-/// The number of `pg_rewrite`.
+/// The OID of `pg_rewrite`.
 const REWRITE: i32 = 2618;
 /// Rules of views have their view's number above this.
 const FIRST_RULE_OID: i32 = 1_500_000_000;
 
-/// The numbers of `pg_namespace`, `pg_extension`, `pg_constraint`, `pg_attrdef`, `pg_proc` and `pg_type`.
-const NAMESPACE: i32 = 2615;
+/// The OIDs of `pg_namespace`, `pg_extension`, `pg_attrdef`, `pg_proc` and `pg_type`.
+pub(super) const NAMESPACE: i32 = 2615;
 const EXTENSION: i32 = 3079;
-const CONSTRAINT: i32 = 2606;
 const DEFAULT: i32 = 2604;
 const PROCEDURE: i32 = 1255;
 const TYPE: i32 = 1247;
@@ -35,7 +34,7 @@ pub(super) fn extensions(_: &Catalog, rows: &mut Rows) -> Result<()> {
 }
 
 /// The table of `pg_catalog` that lists an object.
-fn class_of(relation: &Relation) -> ScalarValue {
+pub(super) fn class_of(relation: &Relation) -> ScalarValue {
     int(match relation.kind {
         RelationKind::Function => PROCEDURE,
         RelationKind::Type => TYPE,
@@ -132,68 +131,3 @@ pub(super) fn dependencies(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
     Ok(())
 }
 
-/// `pg_description`.
-pub(super) fn descriptions(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
-    for ((id, column), comment) in &catalog.comments {
-        let Some(relation) = catalog.relations.get(id) else { continue };
-        let number = column.as_ref().and_then(|column| shown(relation).position(|(_, c)| c.name == *column));
-        let Some(number) = number.map(|n| n as i32 + 1).or(column.is_none().then_some(0)) else { continue };
-        rows.push(&[
-            ("objoid", int(oid(relation))),
-            ("classoid", class_of(relation)),
-            ("objsubid", int(number)),
-            ("description", text(comment)),
-        ])?;
-    }
-    for shown in super::keys::all_constraints(catalog) {
-        let Some(comment) = shown.comment(catalog) else { continue };
-        rows.push(&[("objoid", int(shown.oid)), ("classoid", int(CONSTRAINT)), ("description", text(comment))])?;
-    }
-    // With any other comment `pg_dump` would set it.
-    rows.push(&[("objoid", int(2200)), ("classoid", int(NAMESPACE)), ("description", text("standard public schema"))])
-}
-
-/// `pg_sequence`.
-pub(super) fn sequences(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
-    for relation in visible(catalog) {
-        let Some(s) = &relation.sequence else { continue };
-        rows.push(&[
-            ("seqrelid", int(oid(relation))),
-            ("seqtypid", int(type_oid(&s.data_type).0)),
-            ("seqstart", signed(s.start)),
-            ("seqincrement", signed(s.increment)),
-            ("seqmax", signed(s.max)),
-            ("seqmin", signed(s.min)),
-            ("seqcache", signed(s.cache)),
-            ("seqcycle", flag(s.cycles)),
-        ])?;
-    }
-    Ok(())
-}
-
-/// `pg_sequences`.
-pub(super) fn sequence_rows(origin: &super::Origin, rows: &mut Rows) -> Result<()> {
-    use eddyline_protocol::rights::{Object, Right};
-    let catalog = &*origin.view.catalog();
-    for relation in visible(catalog) {
-        let Some(s) = &relation.sequence else { continue };
-        // Front ends have taken numbers up to here; it may be that not all of them were given.
-        let last = s.next.map_or(Some(if s.increment > 0 { s.max } else { s.min }), |next| next.checked_sub(s.increment));
-        let is_visible =
-            [Right::Usage, Right::Select].into_iter().any(|right| catalog.may(&origin.user, right, &Object::Relation(relation.id)));
-        rows.push(&[
-            ("schemaname", text(&relation.schema_name)),
-            ("sequencename", text(&relation.name)),
-            ("sequenceowner", text(&relation.owner)),
-            ("data_type", int(type_oid(&s.data_type).0)),
-            ("start_value", signed(s.start)),
-            ("min_value", signed(s.min)),
-            ("max_value", signed(s.max)),
-            ("increment_by", signed(s.increment)),
-            ("cycle", flag(s.cycles)),
-            ("cache_size", signed(s.cache)),
-            ("last_value", ScalarValue::Int64(last.filter(|_| s.is_called && is_visible))),
-        ])?;
-    }
-    Ok(())
-}
