@@ -2,12 +2,12 @@
 FROM rust:1-bookworm AS build
 WORKDIR /src
 COPY . .
-RUN cargo build --locked --release --bin eddyline && strip target/release/eddyline
+RUN cargo build --locked --profile dist --bin eddyline && strip target/dist/eddyline
 
 FROM debian:bookworm-slim
 RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates libssl3 zlib1g && rm -rf /var/lib/apt/lists/* \
     && useradd --system --create-home --home-dir /var/lib/eddyline eddyline && install -d -o eddyline /store
-COPY --from=build /src/target/release/eddyline /usr/local/bin/eddyline
+COPY --from=build /src/target/dist/eddyline /usr/local/bin/eddyline
 USER eddyline
 WORKDIR /var/lib/eddyline
 ENTRYPOINT ["eddyline"]

@@ -8,10 +8,14 @@ mod deps;
 mod dist;
 mod fuzz;
 mod lint;
+mod previous;
+mod quick;
+mod report;
 mod suite;
 mod tidy;
 
 use anyhow::{Context, Result, bail};
+use report::RunReport;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::Command;
@@ -23,8 +27,9 @@ const HELP: &str = "usage: cargo xtask <command>
   bless                     rewrite the expected output of golden tests
   test                      check, then run the quick tests
   test --nightly            also run all seeds, corpora and tests with external servers
+  quick TARGET [ARGS]       test on an unoptimised, incremental build; TARGET is a crate's folder, it, py or build
   dist                      build a tarball, a .deb and a wheel in target/packages
-  bench                     run the benchmarks and print their tables
+  bench [NAME ..]           run the benchmarks and print their tables
   fuzz SECONDS [TARGET ..]  run each fuzz target for this long
   dev [ARGS]                run a server on a temporary directory
   dev N [ARGS]              run a cluster: N meta and N compute nodes, a compactor, two frontends";
@@ -43,15 +48,16 @@ fn main() {
     }
     let words: Vec<&str> = args.iter().map(String::as_str).collect();
     let done = match words.as_slice() {
-        ["check"] => check(),
+        ["check"] => reported(check),
+["quick", target, rest @ ..] => quick::run(target, rest),
         ["fix"] => fix(),
         ["tidy"] => tidy::check(&root()).and_then(|()| deps::check(&root())),
-        ["bless"] => suite::run(&[("BLESS", "1")]),
-        ["test"] => test(&[]),
-        ["test", "--nightly"] => test(&[("EDDYLINE_NIGHTLY", "1")]),
+        ["bless"] => reported(|report| suite::run(report, &[("BLESS", "1")])),
+        ["test"] => reported(|report| test(report, &[])),
+        ["test", "--nightly"] => reported(|report| test(report, &[("EDDYLINE_NIGHTLY", "1")])),
         ["dist"] => dist(),
-        ["bench"] => server().and_then(|binary| bench::run(&binary)),
-        ["fuzz", seconds, doors @ ..] if seconds.parse::<u32>().is_ok() => fuzz(seconds.parse().unwrap_or(60), doors),
+        ["bench", names @ ..] => server().and_then(|binary| bench::run(&binary, names)),
+        ["fuzz", seconds, targets @ ..] if seconds.parse::<u32>().is_ok() => fuzz(seconds.parse().unwrap_or(60), targets),
         ["dev", count, rest @ ..] if count.parse::<u16>().is_ok() => dev_cluster(count.parse().unwrap_or(1), rest),
         ["dev", rest @ ..] => dev(rest),
         _ => {
@@ -76,30 +82,46 @@ fn program() -> OsString {
     std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into())
 }
 
-/// Runs cargo in the root; its output goes to the terminal.
-fn cargo(args: &[&str], variables: &[(&str, &str)]) -> Result<()> {
+fn cargo_command(args: &[&str], variables: &[(&str, &str)]) -> Command {
     println!("$ cargo {}", args.join(" "));
     let mut command = Command::new(program());
-    // What cargo tells this program about itself is not for the builds that it starts: build scripts that look at it (ring's) would run again
-    // with every change between `cargo xtask` and plain `cargo`.
+    // Build scripts that watch xtask's own package variables (ring's) would run again after each switch between `cargo xtask` and `cargo`.
     let own = std::env::vars().map(|(name, _)| name).filter(|n| n.starts_with("CARGO_PKG_") || n.starts_with("CARGO_MANIFEST_"));
     for name in own {
         command.env_remove(name);
     }
-    let status = command.args(args).envs(variables.iter().copied()).current_dir(root()).status();
-    let status = status.context("cannot start cargo")?;
+    command.args(args).envs(variables.iter().copied()).current_dir(root());
+    command
+}
+
+/// Runs cargo in the root; its output goes to the terminal.
+fn cargo(args: &[&str], variables: &[(&str, &str)]) -> Result<()> {
+    let status = cargo_command(args, variables).status().context("cannot start cargo")?;
     if !status.success() {
         bail!("cargo {} failed", args.join(" "));
     }
     Ok(())
 }
 
-fn check() -> Result<()> {
-    cargo(&["fmt", "--all", "--check"], &[])?;
-    tidy::check(&root())?;
-    deps::check(&root())?;
-    let this = std::env::current_exe().context("where is this program?")?.display().to_string();
-    cargo(&["build", "--release", "--workspace", "--all-targets"], &[("RUSTC_WORKSPACE_WRAPPER", &this), (lint::VARIABLE, "1")])
+fn reported(run: impl FnOnce(&mut RunReport) -> Result<()>) -> Result<()> {
+    let mut report = RunReport::default();
+    let result = run(&mut report);
+    report.print();
+    result
+}
+
+/// The checks that need no build come first, so that they fail early.
+fn check(report: &mut RunReport) -> Result<()> {
+    report.phase("format and script lints", |_| {
+        cargo(&["fmt", "--all", "--check"], &[])?;
+        tidy::check(&root())?;
+        deps::check(&root())?;
+        suite::python_runner(&["--lint"], &[])
+    })?;
+    let this = std::env::current_exe().context("cannot find xtask's own path")?.display().to_string();
+    report.phase("dependencies and lints", |_| {
+        cargo(&["build", "--release", "--workspace", "--all-targets"], &[("RUSTC_WORKSPACE_WRAPPER", &this), (lint::VARIABLE, "1")])
+    })
 }
 
 fn fix() -> Result<()> {
@@ -108,10 +130,10 @@ fn fix() -> Result<()> {
     cargo(&["fmt", "--all"], &[])
 }
 
-fn test(variables: &[(&str, &str)]) -> Result<()> {
+fn test(report: &mut RunReport, variables: &[(&str, &str)]) -> Result<()> {
     suite::prerequisites()?;
-    check()?;
-    suite::run(variables)
+    check(report)?;
+    suite::run(report, variables)
 }
 
 /// The standard output of a command that must succeed.
@@ -130,10 +152,14 @@ fn server() -> Result<PathBuf> {
     built("eddyline")
 }
 
+fn target_directory() -> Result<PathBuf> {
+    Ok(built("eddyline")?.ancestors().nth(2).context("the binary is in the target directory")?.to_owned())
+}
+
 fn dist() -> Result<()> {
-    let binary = server()?;
-    let target = binary.ancestors().nth(2).context("the binary lies in the target directory")?;
-    dist::run(&root(), &binary, &target.join("packages"))
+    cargo(&["build", "--profile", "dist", "--locked", "--bin", "eddyline"], &[])?;
+    let target = target_directory()?;
+    dist::run(&root(), &target.join("dist/eddyline"), &target.join("packages"))
 }
 
 fn dev(args: &[&str]) -> Result<()> {
@@ -144,12 +170,12 @@ fn dev(args: &[&str]) -> Result<()> {
     cargo(&all, &[])
 }
 
-fn fuzz(seconds: u32, doors: &[&str]) -> Result<()> {
+fn fuzz(seconds: u32, targets: &[&str]) -> Result<()> {
     // Dependencies are those of every other build; only the workspace's crates are compiled for the fuzzer.
     let cover = root().join("fuzz/cover").display().to_string();
     let build = ["build", "--release", "-p", "eddyline-fuzz", "-p", "one-feature-set", "--features", "eddyline-fuzz/run"];
     cargo(&build, &[("RUSTC_WORKSPACE_WRAPPER", &cover)])?;
-    fuzz::run(&built("eddyline-fuzz")?, &root(), seconds, doors)
+    fuzz::run(&built("eddyline-fuzz")?, &root(), seconds, targets)
 }
 
 /// Where cargo puts a program.

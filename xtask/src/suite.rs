@@ -2,12 +2,16 @@
 //!
 //! Conditional tests in `tests/it` are marked `#[ignore = ".."]` with their conditions, and run in a second pass if all of those hold.
 
-use crate::{cargo, lint, program, root, tidy};
-use anyhow::{Result, bail};
+use crate::report::RunReport;
+use crate::{built, cargo, cargo_command, dist, lint, previous, program, root, target_directory, tidy};
+use anyhow::{Context, Result, bail, ensure};
+use std::io::{BufRead, BufReader};
+use std::path::Path;
 use std::os::unix::process::CommandExt;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 const NIGHTLY: &str = "nightly";
+const POSTGRES: &str = "needs PostgreSQL";
 const SHARED: &str = "needs ../shared";
 
 /// Set where cargo calls this program in place of the compiler.
@@ -39,9 +43,12 @@ const PREREQUISITES: &[(&[&str], &str)] = &[
     (&["python3", "-c", "import ensurepip"], "python3-venv"),
 ];
 
+fn works(words: &[&str]) -> bool {
+Command::new(words[0]).args(&words[1..]).output().is_ok_and(|output| output.status.success())
+}
+
 /// Names what is missing before the long build starts.
 pub(crate) fn prerequisites() -> Result<()> {
-    let works = |words: &[&str]| Command::new(words[0]).args(&words[1..]).output().is_ok_and(|output| output.status.success());
     let mut missing: Vec<&str> = PREREQUISITES.iter().filter(|(words, _)| !works(words)).map(|(_, packages)| *packages).collect();
     missing.dedup();
     if !missing.is_empty() {
@@ -72,33 +79,77 @@ fn ignored(source: &str) -> impl Iterator<Item = (&str, &str)> {
     })
 }
 
-/// Uses nextest where it is installed (one process per test), else the built-in runner.
-pub(crate) fn run(variables: &[(&str, &str)]) -> Result<()> {
-    let nightly = variables.iter().any(|(name, _)| *name == "EDDYLINE_NIGHTLY");
-    let has_shared = root().with_file_name("shared").join("data/flights").is_dir();
-    let holds = |condition: &str| (condition == NIGHTLY && nightly) || (condition == SHARED && has_shared);
-    let sources = tidy::files(&root(), &["tests/it"], "rs")?.iter().map(std::fs::read_to_string).collect::<Result<Vec<_>, _>>()?;
-    let (enabled, skipped): (Vec<_>, Vec<_>) =
-        sources.iter().flat_map(|source| ignored(source)).partition(|(_, reason)| reason.split(", ").all(holds));
+/// Whether a condition of an ignored test holds. In CI, a missing PostgreSQL fails the test instead of skipping it.
+fn holds(condition: &str, nightly: bool) -> bool {
+    match condition {
+        NIGHTLY => nightly,
+        SHARED => root().with_file_name("shared").join("data/flights").is_dir(),
+        POSTGRES => {
+            std::env::var_os("CI").is_some() || works(&["sh", "-c", "ls /usr/lib/postgresql/*/bin/initdb || command -v initdb || command -v micromamba"])
+        }
+        _ => false,
+    }
+}
 
-    let nextest = Command::new(program()).args(["nextest", "--version"]).output().is_ok_and(|o| o.status.success());
-    let mut command = if nextest { vec!["nextest", "run"] } else { vec!["test"] };
-    command.extend(["--release", "--workspace", "--no-fail-fast"]);
+/// Builds and runs the Rust tests, then the Python tests. Uses nextest where it is installed, else the built-in runner.
+pub(crate) fn run(report: &mut RunReport, variables: &[(&str, &str)]) -> Result<()> {
+    let nightly = variables.iter().any(|(name, _)| *name == "EDDYLINE_NIGHTLY");
+    let sources = tidy::files(&root(), &["tests/it"], "rs")?.iter().map(std::fs::read_to_string).collect::<Result<Vec<_>, _>>()?;
+    let conditional = sources.iter().flat_map(|source| ignored(source));
+    let (enabled, skipped): (Vec<_>, Vec<_>) = conditional.partition(|(_, reason)| reason.split(", ").all(|condition| holds(condition, nightly)));
+    report.skipped = skipped.iter().map(|(name, reason)| format!("{name} ({reason})")).collect();
+
     let this = std::env::current_exe()?.display().to_string();
     // A wrapper of the user's, such as sccache, stays in place.
     let wrapper: &[(&str, &str)] =
         if std::env::var_os("RUSTC_WRAPPER").is_some() { &[] } else { &[("RUSTC_WRAPPER", &this), (VARIABLE, "1")] };
-    let variables = &[variables, wrapper].concat();
-    let mut outcome = cargo(&command, variables);
+    let for_cargo = &[variables, wrapper].concat();
+    report.phase("workspace and its tests", |_| cargo(&["test", "--release", "--workspace", "--no-run"], for_cargo))?;
+
+    let nextest = Command::new(program()).args(["nextest", "--version"]).output().is_ok_and(|o| o.status.success());
+    let mut command = if nextest { vec!["nextest", "run", "--profile", if nightly { NIGHTLY } else { "default" }] } else { vec!["test"] };
+    command.extend(["--release", "--workspace", "--no-fail-fast"]);
+    let mut outcome = report.phase("Rust tests", |report| rust_tests(report, &command, for_cargo));
     if !enabled.is_empty() {
         command.extend(["--test", "it", "--", "--ignored"]);
         command.extend(enabled.iter().map(|(name, _)| name));
-        outcome = outcome.and(cargo(&command, variables));
+        outcome = outcome.and(report.phase("conditional Rust tests", |report| rust_tests(report, &command, for_cargo)));
     }
-    for (name, reason) in skipped {
-        println!("skipped: {name} ({reason})");
+    let binary = built("eddyline")?;
+    outcome.and(if nightly { nightly_pytest(report, &binary) } else { report.phase("Python tests", |_| pytest(&binary, &[], variables)) })
+}
+
+fn rust_tests(report: &mut RunReport, arguments: &[&str], variables: &[(&str, &str)]) -> Result<()> {
+    let mut runner = cargo_command(arguments, variables).stderr(Stdio::piped()).spawn().context("cannot start cargo")?;
+    for line in BufReader::new(runner.stderr.take().context("stderr is piped")?).split(b'\n') {
+        let line = String::from_utf8_lossy(&line?).into_owned();
+        eprintln!("{line}");
+        report.observe(&line);
     }
-    outcome
+    ensure!(runner.wait()?.success(), "Rust tests failed");
+    Ok(())
+}
+
+/// The packages under test hold the tested binary, which saves a `dist` build.
+fn nightly_pytest(report: &mut RunReport, binary: &Path) -> Result<()> {
+    let target = target_directory()?;
+    let packages = target.join("tmp/packages");
+    report.phase("packages", |_| dist::run(&root(), binary, &packages))?;
+    let previous = report.phase("last release", |_| previous::server(&target))?;
+    let [packages, previous] = [packages, previous].map(|path| path.display().to_string());
+    let variables = [("TESTED_PACKAGES", packages.as_str()), ("TESTED_PREVIOUS_PROGRAM", &previous)];
+    report.phase("Python tests", |_| pytest(binary, &["--nightly"], &variables))
+}
+
+pub(crate) fn pytest(binary: &Path, arguments: &[&str], variables: &[(&str, &str)]) -> Result<()> {
+    python_runner(&[&["--binary", &binary.display().to_string()], arguments].concat(), variables)
+}
+
+pub(crate) fn python_runner(arguments: &[&str], variables: &[(&str, &str)]) -> Result<()> {
+    println!("$ python3 tests/run.py {}", arguments.join(" "));
+    let status = Command::new("python3").arg("tests/run.py").args(arguments).envs(variables.iter().copied()).current_dir(root()).status();
+    ensure!(status.context("cannot start python3")?.success(), "tests/run.py {} failed", arguments.join(" "));
+    Ok(())
 }
 
 #[cfg(test)]

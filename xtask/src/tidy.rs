@@ -7,7 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Layer of every crate under `src/`. A crate depends only on lower layers.
-const LAYERS: &[(&str, u32)] = &[
+pub(crate) const LAYERS: &[(&str, u32)] = &[
     ("types", 0),
     ("env", 0),
     ("objects", 1),
@@ -38,7 +38,6 @@ const HOMES: &[(&str, &[&str])] = &[
     ("openraft", &["raft_meta"]),
     ("redb", &["raft_meta"]),
     ("sqlparser", &["sql"]),
-    ("pgwire", &["pgwire"]),
     ("bincode", &["protocol"]),
     ("prost", &["formats", "protocol", "rpc", "raft_meta"]),
     ("protox", &["formats"]),
@@ -49,19 +48,34 @@ const HOMES: &[(&str, &[&str])] = &[
     ("ring", &["connect", "session"]),
     ("datafusion", &["expr", "sql", "serving", "operators"]),
     ("datafusion-proto", &["expr"]),
-    ("datafusion-pg-catalog", &["serving", "sql"]),
     ("metrics-exporter-prometheus", &["env"]),
 ];
 
-/// Lines after which a file surely has a second responsibility.
-const MAX_LINES: usize = 1200;
+/// The longest source file. A longer one usually has two responsibilities.
+const MAX_LINES: usize = 600;
+
+const SOURCES: &[&str] = &["src", "tests", "benches", "clients", "fuzz", "xtask"];
 
 /// Runs all rules; every violation is printed.
 pub fn check(root: &Path) -> Result<()> {
     let mut found = Vec::new();
     layer_law(root, &mut found)?;
     let described = fs::read_to_string(root.join("src/env/metrics.rs"))?;
-    for file in files(root, &["src", "tests", "benches", "xtask"], "rs")? {
+    let mut types = BTreeMap::new();
+    for extension in ["rs", "py", "js"] {
+        for file in files(root, SOURCES, extension)? {
+            let lines = fs::read_to_string(&file)?.lines().count();
+            if lines > MAX_LINES {
+                found.push(format!("{}: {lines} lines, more than {MAX_LINES}; split it by responsibility", file.display()));
+            }
+        }
+    }
+    for file in files(root, SOURCES, "rs")? {
+        for name in exported_types(&fs::read_to_string(&file)?) {
+            if let Some(other) = types.insert(name.to_owned(), file.clone()) {
+                found.push(format!("{}: type {name} is also defined in {}", file.display(), other.display()));
+            }
+        }
         source_rules(root, &file, &mut found)?;
         metrics_have_help(&file, &described, &mut found)?;
     }
@@ -75,6 +89,16 @@ pub fn check(root: &Path) -> Result<()> {
         eprintln!("tidy: {line}");
     }
     if found.is_empty() { Ok(()) } else { bail!("{} house rules broken", found.len()) }
+}
+
+/// The types and traits of a file that have any `pub` visibility.
+fn exported_types(source: &str) -> impl Iterator<Item = &str> {
+    source.lines().filter_map(|line| {
+        let line = line.trim_start();
+        let item = line.strip_prefix("pub ").or_else(|| Some(line.strip_prefix("pub(")?.split_once(") ")?.1))?;
+        let rest = ["struct ", "enum ", "trait ", "type ", "union "].iter().find_map(|keyword| item.strip_prefix(keyword))?;
+        rest.split(|c: char| !c.is_alphanumeric() && c != '_').next().filter(|name| !name.is_empty())
+    })
 }
 
 fn layer_law(root: &Path, found: &mut Vec<String>) -> Result<()> {
@@ -116,13 +140,9 @@ fn source_rules(root: &Path, file: &Path, found: &mut Vec<String>) -> Result<()>
     if !text.trim_start().starts_with("//!") {
         found.push(format!("{name}: no module documentation at the top"));
     }
-    let lines = text.lines().count();
-    if lines > MAX_LINES {
-        found.push(format!("{name}: {lines} lines; find the second responsibility"));
-    }
-    // One SQL door: a second front end needs every mending twice. The parser is in reach of whoever has DataFusion, so the manifests do not tell.
+    // There is one SQL front end. DataFusion can re-export the parser, so checking the manifests is not enough.
     let knows_sql = name.starts_with("src/sql/") || !name.starts_with("src/");
-    for way in ["sqlparser::", "datafusion::sql::", "SqlToRel", "_pg_catalog::sql"] {
+    for way in ["sqlparser::", "datafusion::sql::"] {
         if !knows_sql && text.contains(way) {
             found.push(format!("{name}: {way} outside of src/sql"));
         }
@@ -199,7 +219,7 @@ pub(crate) fn files(root: &Path, folders: &[&str], extension: &str) -> Result<Ve
         for entry in fs::read_dir(&folder)? {
             let path = entry?.path();
             if path.is_dir() {
-                if path.file_name().is_none_or(|n| n != "target") {
+                if path.file_name().is_none_or(|n| n != "target" && n != "node_modules" && n != ".venv") {
                     pending.push(path);
                 }
             } else if path.extension().is_some_and(|e| e == extension) {
@@ -209,4 +229,13 @@ pub(crate) fn files(root: &Path, folders: &[&str], extension: &str) -> Result<Ve
     }
     all.sort();
     Ok(all)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn types_of_every_public_visibility_are_found() {
+        let source = "pub struct A<T>(T);\nstruct B;\n  pub(in crate::x) enum C {\npub(super) type D = A;\npub struct $name;\npub fn e() {}";
+        assert_eq!(super::exported_types(source).collect::<Vec<_>>(), ["A", "C", "D"]);
+    }
 }

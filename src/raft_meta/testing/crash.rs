@@ -33,7 +33,7 @@ async fn start(dir: &Path) -> Meta {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "only run by its parent"]
 async fn child() {
-    let Ok(dir) = std::env::var(DIR) else { return };
+    let dir = std::env::var(DIR).expect("the parent test names the directory");
     eddyline_env::failpoint::install_from_env().unwrap();
     let dir = Path::new(&dir);
     let mut answers = OpenOptions::new().create(true).append(true).open(dir.join("answers")).unwrap();
